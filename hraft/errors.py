@@ -27,19 +27,19 @@ _ADVICE = {
 
 #: The characters that `printable` escapes. These are the control characters, except tab, newline and the JSON record separator
 #: (RFC 7464). They also include Unicode characters that change the text direction or that some programs treat as line ends.
-_OBEYED = re.compile("[\x00-\x08\x0b-\x1d\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
+_UNSAFE_CHARACTERS = re.compile("[\x00-\x08\x0b-\x1d\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 
 
 def printable(text: str) -> str:
     """Escape characters that control a terminal. Ids, addresses, keys and error messages may come from untrusted clients."""
-    return _OBEYED.sub(lambda found: repr(found[0])[1:-1], text)
+    return _UNSAFE_CHARACTERS.sub(lambda found: repr(found[0])[1:-1], text)
 
 
 class HraftError(Exception):
     """The base class of all hraft exceptions."""
 
 
-def in_words(error: BaseException | None) -> str:
+def format_error(error: BaseException | None) -> str:
     """Return an error message for operators.
 
     For an OSError, the message contains the file name and advice. For exceptions of other libraries, it contains the exception

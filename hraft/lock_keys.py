@@ -41,10 +41,10 @@ class LockHolder(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
         """Describe the holder in one line, such as `ada on web1: backup.sh (process 4711), since 2026-12-31 23:59:59 UTC`."""
         if not self.host:
-            return shown(self.description) or "another client"
+            return escape_unprintable(self.description) or "another client"
         process = f"process {self.process_id}"
         what = f"{self.description} ({self.program}, {process})" if self.description else f"{self.program} ({process})"
-        return f"{shown(self.user)} on {shown(self.host)}: {shown(what)}{self._since()}"
+        return f"{escape_unprintable(self.user)} on {escape_unprintable(self.host)}: {escape_unprintable(what)}{self._since()}"
 
     def _since(self) -> str:
         if not 0 < self.since_seconds <= _LAST_SECONDS:
@@ -93,7 +93,7 @@ def holders_count(values: Iterable[bytes]) -> int:
     return count
 
 
-def shown(text: str) -> str:
+def escape_unprintable(text: str) -> str:
     """Escape unprintable characters, such as control characters, so that text from another client is safe to display."""
     return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
 

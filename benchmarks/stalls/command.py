@@ -19,7 +19,7 @@ from benchmarks.stalls.bystander import post
 from benchmarks.stalls.measured_node import read_turns
 from benchmarks.stalls.rows import ROWS, Row
 from benchmarks.systems import Etcd, Hraft, System, checkout_of
-from hraft.operating_system.processes import allow_files
+from hraft.operating_system.processes import raise_open_files_limit
 
 _FILES_COUNT = 20_000
 #: A row that takes longer has failed.
@@ -40,7 +40,7 @@ _HEADS = (
 
 def stalls(arguments: argparse.Namespace) -> None:
     """Measure the rows whose names contain one of the words of `--rows`."""
-    allow_files(_FILES_COUNT)
+    raise_open_files_limit(_FILES_COUNT)
     loop = asyncio.new_event_loop()  # One for all rows, because gRPC goes on calling a loop that it has used.
     print(f"| {' | '.join(_HEADS)} |\n{'| --- ' * len(_HEADS)}|", flush=True)
     for row in ROWS:

@@ -26,10 +26,10 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hraft.auth.users import NOBODYS, Stamp, hash_of, hash_password, hash_token, is_password, read_users, stamp_of
-from hraft.errors import BadUserFile, LoginMissing, LoginNeeded, LoginsBusy, TooManyLogins, in_words
+from hraft.auth.users import DUMMY_PASSWORD_HASH, Stamp, hash_of, hash_password, hash_token, is_password, read_users, stamp_of
+from hraft.errors import BadUserFile, LoginMissing, LoginNeeded, LoginsBusy, TooManyLogins, format_error
 from hraft.kv.users import User
-from hraft.net.certificates import is_anothers
+from hraft.net.certificates import is_owned_by_other_user
 from hraft.net.secrets import WRITABLE_BY_OTHERS, exposure
 
 #: The maximum length of an Authorization header.
@@ -57,7 +57,7 @@ FAILED_LOGINS_KEPT_COUNT = 8192
 #: before it authenticates such a user, because the user may have been removed.
 USERS_AGE_SECONDS = 1.0
 #: The interval at which the user file is polled. A changed file is read once it has stayed unchanged for one interval.
-USER_FILE_LOOK_SECONDS = 1.0
+USER_FILE_POLL_SECONDS = 1.0
 
 
 # --- failed logins ----------------------------------------------------------------------------------
@@ -94,8 +94,8 @@ class _Counts:
 class FailedLogins:
     """Counts failed logins, to rate-limit password guessing.
 
-    `begun` counts each attempt as a failure when it starts, so that parallel attempts cannot bypass the limit. `was_right` undoes
-    that count if the attempt succeeds.
+    `begun` counts each attempt as a failure when it starts, so that parallel attempts cannot bypass the limit. `uncount_attempt`
+    undoes that count if the attempt succeeds.
     """
 
     def __init__(self, seconds: Callable[[], float]) -> None:
@@ -132,7 +132,7 @@ class FailedLogins:
     def begun(self, address: str, user: str | None) -> None:
         self._add(address, user, 1)
 
-    def was_right(self, address: str, user: str | None) -> None:
+    def uncount_attempt(self, address: str, user: str | None) -> None:
         """Remove an attempt that `begun` has counted."""
         self._add(address, user, -1)
 
@@ -284,7 +284,7 @@ class Logins:
         #: cache hit is faster, and that timing would show other networks which passwords have been tried.
         self._wrong: dict[tuple[Hashable, bytes], None] = {}
         #: For each header digest that is being checked, the requests that wait for the result.
-        self._under_way: dict[bytes, list[Deferred[User]]] = {}
+        self._pending_checks: dict[bytes, list[Deferred[User]]] = {}
         self._waiting: Counter[str] = Counter()
         self._observers: list[Callable[[Mapping[str, User]], object]] = []
         self._catch_up: Callable[[float], Deferred[bool] | None] = lambda age_seconds: None
@@ -388,8 +388,8 @@ class Logins:
         if (_network(address), digest) in self._wrong:
             raise LoginNeeded(_WRONG)
         waiting: Deferred[User] = Deferred()
-        if digest in self._under_way:
-            self._under_way[digest].append(waiting)
+        if digest in self._pending_checks:
+            self._pending_checks[digest].append(waiting)
         else:
             self._begin(digest, header, address, waiting)
         return waiting
@@ -420,7 +420,7 @@ class Logins:
                 raise TooManyLogins(f"too many failed logins from this address ({limit}); wait before you try again", seconds)
         failed.begun(address, name)
         self._waiting[address] += 1
-        self._under_way[digest] = [waiting]
+        self._pending_checks[digest] = [waiting]
         checking = Deferred.fromCoroutine(self._log_in(digest, name, secret, address, failed, failures_count))
         checking.addBoth(self._tell, digest, address)
 
@@ -430,7 +430,7 @@ class Logins:
         try:
             user = await self._find(name, secret, failures_count)
         except LoginsBusy:
-            failed.was_right(address, name)  # The password was not checked, so the attempt does not count.
+            failed.uncount_attempt(address, name)  # The password was not checked, so the attempt does not count.
             raise
         except Exception as error:
             _log.failure("could not check a login")
@@ -443,7 +443,7 @@ class Logins:
             if name is not None:
                 _remember(self._wrong, (_network(address), digest), None)
             raise LoginNeeded(_WRONG)
-        failed.was_right(address, name)
+        failed.uncount_attempt(address, name)
         return user
 
     async def _find(self, name: str | None, secret: bytes, failures_count: int) -> User | None:
@@ -458,11 +458,11 @@ class Logins:
             kept = self._password_of(name)
             is_right = await self._passwords.run(failures_count, is_password, secret, kept)
             if kept == self._password_of(name):  # If the password was changed during the check, check again.
-                return self._users[name] if is_right and kept is not NOBODYS else None
+                return self._users[name] if is_right and kept is not DUMMY_PASSWORD_HASH else None
 
     def _password_of(self, name: str) -> str:
         user = self._users.get(name)
-        return NOBODYS if user is None or user.password is None else user.password
+        return DUMMY_PASSWORD_HASH if user is None or user.password is None else user.password
 
     def _tell(self, outcome: User | Failure, digest: bytes, address: str) -> None:
         """Cache a successful login, and pass the outcome to all requests that wait for this header.
@@ -474,7 +474,7 @@ class Logins:
         self._waiting[address] -= 1
         if not self._waiting[address]:
             del self._waiting[address]
-        for waiting in self._under_way.pop(digest):
+        for waiting in self._pending_checks.pop(digest):
             if isinstance(outcome, Failure):
                 waiting.errback(outcome)
             else:
@@ -524,7 +524,7 @@ def _parse(header: bytes) -> tuple[str | None, bytes]:
 _Found: TypeAlias = tuple[Stamp | None, dict[str, User] | BadUserFile | None]
 
 
-class KeptUsers:
+class UserFileCache:
     """Loads the user file, polls it in a thread, and reloads it when it changes.
 
     If a new version of the file is invalid, the error is logged, and the previous users stay in effect. The constructor raises
@@ -551,7 +551,7 @@ class KeptUsers:
 
     def start(self) -> None:
         """Schedule the next check."""
-        self._timer = self._clock.callLater(USER_FILE_LOOK_SECONDS, self._look, False)
+        self._timer = self._clock.callLater(USER_FILE_POLL_SECONDS, self._look, False)
 
     def stop(self) -> None:
         """Stop checking the file."""
@@ -577,8 +577,10 @@ class KeptUsers:
         if self._is_looking or self._is_stopped:
             return
         self._is_looking = True
-        looking: Deferred[_Found | None] = self._run_in_thread(_news, self.path, self._stamp, self._last_stamp, is_complete)
-        looking.addCallback(self._found).addErrback(self._mistaken).addBoth(self._looked)
+        looking: Deferred[_Found | None] = self._run_in_thread(
+            _read_if_changed, self.path, self._stamp, self._last_stamp, is_complete
+        )
+        looking.addCallback(self._found).addErrback(self._reload_failed).addBoth(self._check_finished)
 
     def _found(self, found: _Found | None) -> None:
         if found is None or self._is_stopped:
@@ -599,8 +601,8 @@ class KeptUsers:
         _log.info("{path}: reloaded the user file, {count} users", path=self.path, count=len(users))
         self._warn(self._stamp, users)
 
-    def _mistaken(self, failure: Failure) -> None:
-        reason = in_words(failure.value)
+    def _reload_failed(self, failure: Failure) -> None:
+        reason = format_error(failure.value)
         is_repeated = reason == self.problem and self._stamp != self._last_stamp
         self._set_problem(reason)
         if not is_repeated:
@@ -610,7 +612,7 @@ class KeptUsers:
         self.problem = problem
         self._report(problem)
 
-    def _looked(self, _: object) -> None:
+    def _check_finished(self, _: object) -> None:
         self._is_looking = False
         if not self._is_stopped:
             self.start()
@@ -623,14 +625,14 @@ class KeptUsers:
     def _warn(self, stamp: Stamp, users: dict[str, User]) -> None:
         if reason := exposure(stamp.mode):
             _log.warn("{path}: {reason}", path=self.path, reason=reason)
-        if is_anothers(stamp.owner):
+        if is_owned_by_other_user(stamp.owner):
             words = "{path}: it belongs to another user ({owner}), who could make anyone an admin; run chown on it"
             _log.warn(words, path=self.path, owner=stamp.owner)
         if not any(user.role == "admin" for user in users.values()):
             _log.warn("{path}: no user is an admin, so no user can add nodes or take backups", path=self.path)
 
 
-def _news(path: str, known: Stamp | None, last: Stamp | None, is_complete: bool) -> _Found | None:
+def _read_if_changed(path: str, known: Stamp | None, last: Stamp | None, is_complete: bool) -> _Found | None:
     """Poll the user file, and return its stamp with the new users or the error (see `_Found`).
 
     Return None if the file still has the stamp `known`, which was already loaded or rejected. So each error is logged only once.

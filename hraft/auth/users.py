@@ -22,7 +22,7 @@ from hraft import limits
 from hraft.errors import BadUserFile
 from hraft.kv.json_input import check_names
 from hraft.kv.users import PASSWORD_HASH_BYTES, Role, Rule, User, UserRecord, fields_of, password_parts, user_of
-from hraft.net.certificates import read_ordinary
+from hraft.net.certificates import read_regular_file
 from hraft.operating_system.files import (
     copy_owner,
     fsync,
@@ -101,7 +101,9 @@ def without_token(user: User, revoked_id: str) -> User:
 
 
 #: A hash that no password matches. It is checked for unknown users, so that the response time does not reveal which users exist.
-NOBODYS: Final = f"scrypt${_LOG_N}${_R}${_P}${b64encode(bytes(_SALT_BYTES)).decode()}${b64encode(bytes(_HASH_BYTES)).decode()}"
+DUMMY_PASSWORD_HASH: Final = (
+    f"scrypt${_LOG_N}${_R}${_P}${b64encode(bytes(_SALT_BYTES)).decode()}${b64encode(bytes(_HASH_BYTES)).decode()}"
+)
 
 
 def _scrypt(password: bytes, salt: bytes, log_n: int, r: int, p: int, length: int) -> bytes:
@@ -267,7 +269,7 @@ def _keep_owner(path: str, descriptor: int) -> None:
 
 def _bytes_of(path: str) -> bytes:
     try:
-        data, _ = read_ordinary(path, USER_FILE_BYTES)
+        data, _ = read_regular_file(path, USER_FILE_BYTES)
     except OSError as error:
         raise BadUserFile(_unreadable(path, error)) from error
     if len(data) > USER_FILE_BYTES:

@@ -22,9 +22,9 @@ from click.exceptions import NoArgsIsHelpError
 
 from hraft import __version__, limits
 from hraft.cli.duration_options import Seconds
-from hraft.cli.printing import BROKEN_PIPE, OutputFailed, Printing, complain, discard, output
-from hraft.errors import in_words, printable
-from hraft.operating_system.shell import keep_all_characters
+from hraft.cli.printing import BROKEN_PIPE, OutputFailed, Printing, discard, output, print_error
+from hraft.errors import format_error, printable
+from hraft.operating_system.shell import use_utf8_output
 
 #: Exit codes for an OSError and for a failed write to stdout. They differ from the exit codes that report a command's result,
 #: such as 1 for a key that does not exist.
@@ -144,7 +144,7 @@ class CommandLine(click.Group):
         negative result, such as a missing key.
         """
         _open_closed_streams()
-        keep_all_characters()
+        use_utf8_output()
         if isinstance(sys.stdout, io.TextIOWrapper):
             # Escape characters that the terminal's encoding cannot represent. Keys and values can contain any character.
             sys.stdout.reconfigure(errors="backslashreplace")
@@ -166,10 +166,10 @@ class CommandLine(click.Group):
             code = 128 + signal.SIGINT
         except OutputFailed as error:
             discard(sys.stdout)
-            complain(f"hraft: {error}")
+            print_error(f"hraft: {error}")
             code = OUTPUT_FAILED
         except OSError as error:
-            complain(f"hraft: {in_words(error)}")
+            print_error(f"hraft: {format_error(error)}")
             code = FAILED
         sys.exit(code)
 

@@ -132,7 +132,7 @@ def output() -> Iterator[None]:
         raise OutputFailed(f"cannot write the output: {error.strerror or error}") from error
 
 
-def complain(text: str) -> None:
+def print_error(text: str) -> None:
     """Write a line to stderr. A failed write is ignored, because the exit code still reports the problem."""
     text = printable(text)
     try:

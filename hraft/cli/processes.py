@@ -32,11 +32,11 @@ T = TypeVar("T")
 
 def check_program(command: tuple[str, ...]) -> None:
     """Raise UsageError, with the reason, if the program certainly cannot be run."""
-    if reason := _obstacle(command[0]):
+    if reason := _reason_not_runnable(command[0]):
         raise click.UsageError(f"cannot run {command[0]!r}: {reason}")
 
 
-def _obstacle(program: str) -> str | None:
+def _reason_not_runnable(program: str) -> str | None:
     path = shutil.which(program)
     if path is None:
         if os.path.dirname(program) and os.path.isdir(program):

@@ -19,7 +19,7 @@ from typing import Any, NoReturn, TypeAlias
 import click
 
 from hraft import errors, limits
-from hraft.cli.printing import BROKEN_PIPE, Printing, complain, discard
+from hraft.cli.printing import BROKEN_PIPE, Printing, discard, print_error
 from hraft.client.client import Client
 from hraft.client.credentials import Credentials, read_credentials
 from hraft.client.drivers.blocking import BlockingDriver, run
@@ -190,7 +190,7 @@ class Session:
             reason = caller.last_error or f"{caller.last_url}: no response yet"
             left_seconds = max(0.0, caller.waiting_until - caller.driver.seconds())
             trying = "still trying" if left_seconds == float("inf") else f"trying for {left_seconds:.0f} s more"
-            complain(f"hraft: {printable(reason)}; {trying}")
+            print_error(f"hraft: {printable(reason)}; {trying}")
         return None
 
     def hang_up(self) -> NoReturn:
@@ -201,7 +201,7 @@ class Session:
     def fail(self, error: Exception, advice: str = "") -> NoReturn:
         """Print an error, and exit with its exit code. If `advice` is given, it replaces the default advice for the error."""
         code = next((code for kind, code in _EXIT_CODES if isinstance(error, kind)), USAGE)
-        detail = " ".join((errors.in_words(error) if isinstance(error, OSError) else str(error)).split())
+        detail = " ".join((errors.format_error(error) if isinstance(error, OSError) else str(error)).split())
         if advice:
             detail += f"; {advice}"
         elif isinstance(error, Unavailable) and isinstance(error.__cause__, Refused) and error.__cause__.code in FULL_NODE_CODES:
@@ -218,9 +218,9 @@ class Session:
             document: dict[str, object] = {"error": code_name or type(error).__name__, "detail": detail}
             if isinstance(error, Compacted):
                 document["oldest_revision"] = error.oldest_revision
-            complain(json.dumps(document))
+            print_error(json.dumps(document))
         else:
-            complain(f"hraft: {errors.printable(detail)}")
+            print_error(f"hraft: {errors.printable(detail)}")
         sys.exit(code)
 
 

@@ -165,7 +165,7 @@ class Calls:
                 yield pairs
                 return
             request = _page_request(prefix, **options)
-            early = await _begin_early(self._caller, request)
+            early = await _prefetch(self._caller, request)
             yield pairs
             response = await early() or await self._call(request)
 
@@ -440,7 +440,7 @@ def _page_request(
     return Request("GET", "/v1/kv", query_of(query))
 
 
-async def _begin_early(caller: Caller, request: Request) -> Callable[[], Awaitable[Response | None]]:
+async def _prefetch(caller: Caller, request: Request) -> Callable[[], Awaitable[Response | None]]:
     """Start a read in the background, and return an async function that waits for its response.
 
     That function returns None if the read has failed or is late. The caller must then send the request again.

@@ -32,7 +32,7 @@ class DefaultEndpoints(str):
     """Marks endpoints that came from the environment or the default, and that the pytest plugin may therefore replace."""
 
 
-class Place(NamedTuple):
+class IsolationTarget(NamedTuple):
     """The node to which the pytest plugin redirects clients.
 
     `url` returns the node's URL, and starts the node first if necessary. `directory` is a temporary directory for the cache files
@@ -56,7 +56,7 @@ class Movable(Protocol):
 
 
 #: The node to which clients are currently redirected. None unless pytest runs with `hraft_isolate`.
-place: Place | None = None
+place: IsolationTarget | None = None
 #: Weak references to all registered clients and mirrors. They are in creation order, so each client precedes its mirrors.
 _listed: dict[ref[Movable], None] = {}
 #: The clients and mirrors that belong to the application, and not to a single test, by `id`. If a test closes one of them, it is
@@ -124,7 +124,7 @@ def is_lasting(movable: Movable) -> bool:
 
 
 @contextmanager
-def moved_to(new: Place) -> Iterator[None]:
+def moved_to(new: IsolationTarget) -> Iterator[None]:
     """Redirect all registered clients and mirrors to the node `new` for the duration of the block.
 
     Afterwards they return to the previous test node, or are closed if there was none.
@@ -137,7 +137,7 @@ def moved_to(new: Place) -> Iterator[None]:
         _move_all(old)
 
 
-def _move_all(new: Place | None) -> None:
+def _move_all(new: IsolationTarget | None) -> None:
     global place
     is_after_test, place = place is not None and place.is_test, new
     moving = []
@@ -167,7 +167,7 @@ def warn_of_calls(url: str, patch: Callable[[object, str, object], object]) -> N
         if each._scope.reason is not None:
             continue
         if hasattr(each, "begun"):
-            patch(each, "begun", partial(_warn_and_call, url, each.follower.caller, each.begun))
+            patch(each, "begun", partial(_warn_and_call, url, each.synchronizer.caller, each.begun))
         else:
             caller = each._caller
             patch(caller, "call", partial(_warn_of_request, url, caller, caller.call))

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from hraft.client import isolation
-from hraft.client.mirrors.mirror import F, FollowerSlot
+from hraft.client.mirrors.mirror import F, SynchronizerSlot
 from hraft.client.routing.scope import Scope
 
 
-class MovableSlot(FollowerSlot[F]):
-    """Holds a mirror's current `Follower`, and replaces it when the pytest plugin switches nodes (`isolation.Movable`)."""
+class MovableSlot(SynchronizerSlot[F]):
+    """Holds a mirror's current `Synchronizer`, and replaces it when the pytest plugin switches nodes (`isolation.Movable`)."""
 
     def __init__(self, create: Callable[[], F]) -> None:
         super().__init__(create)
@@ -21,7 +21,7 @@ class MovableSlot(FollowerSlot[F]):
 
     @property
     def _scope(self) -> Scope:
-        return self.follower.scope
+        return self.synchronizer.scope
 
     async def enter(self) -> None:
         """Enter the mirror's `async with` block, and remember the current event loop."""
@@ -39,11 +39,11 @@ class MovableSlot(FollowerSlot[F]):
     def _move(self) -> None:
         if self._scope.reason is not isolation.MOVED:
             self._call_in_loop = None
-        follower = self.renew()
+        synchronizer = self.renew()
         if self._call_in_loop is not None:
             # The mirror's `async with` block is still open, and reads from a mirror cannot wait for it to load. So start with an
             # empty copy, which is correct because the node of a test starts without keys.
-            follower.begin_empty()
+            synchronizer.begin_empty()
             self.keep_alive()
             with suppress(RuntimeError):  # The loop is closed.
-                self._call_in_loop(follower.start)
+                self._call_in_loop(synchronizer.start)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 
-class _LaterReactor:
+class _LazyReactor:
     """A proxy for the global reactor that imports it on first use.
 
     Importing `twisted.internet.reactor` installs the default reactor, which would prevent a framework such as Scrapy from
@@ -57,7 +57,7 @@ class TwistedClient(Client):
         **options: Unpack[ClientOptions],
     ) -> None:
         if reactor is None:
-            reactor = sys.modules.get("twisted.internet.reactor") or _LaterReactor()
+            reactor = sys.modules.get("twisted.internet.reactor") or _LazyReactor()
         pool = None
         if http_client is None:
             http_client, pool = pooled_http_client(reactor, isolation.tls_files(endpoints, cacert, cert, key))
@@ -69,4 +69,4 @@ class TwistedClient(Client):
         # never advances.
         if pool is None:
             driver.may_have_stub = True
-            self._caller.batches.alone_count = float("inf")
+            self._caller.batches.batching_threshold = float("inf")

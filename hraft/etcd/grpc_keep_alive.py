@@ -7,7 +7,7 @@ from collections import deque
 from twisted.internet.defer import Deferred
 
 from hraft.etcd.errors import NOT_FOUND
-from hraft.etcd.grpc_lasting import LastingStream, error_in
+from hraft.etcd.grpc_long_lived import LongLivedStream, error_in
 from hraft.etcd.grpc_stream import Server
 from hraft.etcd.messages import LeaseRequest, LeaseResponse
 from hraft.etcd.protobuf import decode, encode, framed
@@ -32,7 +32,7 @@ class _Renewal:
         self.response: Response | None = None
 
 
-class KeepAliveStream(LastingStream):
+class KeepAliveStream(LongLivedStream):
     """Renews many leases concurrently, and sends the responses in the order of the requests."""
 
     def __init__(self, server: Server, stream: Http2Stream) -> None:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from hraft.etcd.errors import UNAVAILABLE, EtcdError
-from hraft.etcd.grpc_lasting import LastingStream
+from hraft.etcd.grpc_long_lived import LongLivedStream
 from hraft.etcd.locks import Observation
 from hraft.etcd.protobuf import encode, framed
 
 
-class ObserveStream(LastingStream):
+class ObserveStream(LongLivedStream):
     """The `Election/Observe` call, which has one request and any number of responses.
 
     The access control (`hraft.web.guard`) treats this object as a streamed response. It uses `is_revoked`, `abort` and

@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from hraft.cooperative_scheduler import CooperativeScheduler
 from hraft.etcd.errors import EXHAUSTED, INTERNAL, INVALID, STATUS, UNAVAILABLE, UNIMPLEMENTED, EtcdError, error_of
 from hraft.etcd.protobuf import decode
 from hraft.etcd.service import EtcdService
@@ -19,7 +20,6 @@ from hraft.http.http2 import Headers, Http2Stream
 from hraft.http.memory import UNCOUNTED_BYTES
 from hraft.http.messages import Request, Response
 from hraft.http.problems import Problem
-from hraft.long_work import LongWork
 from hraft.web.api import Api
 from hraft.web.store.watch_hub import Hub
 
@@ -73,7 +73,7 @@ class Server(Protocol):
     hub: Hub
     #: Limits the time that each event loop iteration spends on creating and removing watches. The limit is needed because one
     #: HTTP/2 frame can contain a thousand requests, and one closing stream can own all watches of the node.
-    watch_requests: LongWork
+    watch_requests: CooperativeScheduler
 
 
 def _request_of(stream: Http2Stream, message: bytes = b"") -> Request:

@@ -7,8 +7,9 @@ from dataclasses import replace
 from typing import Any
 
 from hraft import limits
+from hraft.cooperative_scheduler import Steps, no_steps
 from hraft.etcd.errors import INTERNAL, UNAUTHENTICATED, UNAVAILABLE, EtcdError, error_of
-from hraft.etcd.grpc_lasting import LastingStream, error_in
+from hraft.etcd.grpc_long_lived import LongLivedStream, error_in
 from hraft.etcd.grpc_stream import STOPPED, Server
 from hraft.etcd.messages import WatchCreateRequest, WatchRequest, WatchResponse
 from hraft.etcd.protobuf import decode, encode, framed
@@ -16,7 +17,6 @@ from hraft.etcd.watch import GrpcWatch, watch_of
 from hraft.http.http2 import Http2Stream
 from hraft.http.problems import Problem
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import Steps, no_steps
 from hraft.web.store.watch_hub import Watcher
 
 #: The maximum combined size of a watch's key and range end. The limit exists because a watch keeps both in memory. It is far
@@ -24,7 +24,7 @@ from hraft.web.store.watch_hub import Watcher
 RANGE_BYTES = 4 * limits.KEY_BYTES
 
 
-class WatchStream(LastingStream):
+class WatchStream(LongLivedStream):
     """The `Watch/Watch` call, which multiplexes any number of watches over one gRPC stream."""
 
     def __init__(self, server: Server, stream: Http2Stream) -> None:
@@ -105,7 +105,7 @@ class WatchStream(LastingStream):
         response = await self._ask(message)
         if not self._is_open:
             return
-        error = error_in(response) or self._obstacle(view)
+        error = error_in(response) or self._admission_error(view)
         if error is None:
             assert response.stream is not None
             number = wanted.watch_id or self._unused_number()
@@ -118,7 +118,7 @@ class WatchStream(LastingStream):
         else:
             self._refuse(str(error))
 
-    def _obstacle(self, view: GrpcWatch) -> EtcdError | None:
+    def _admission_error(self, view: GrpcWatch) -> EtcdError | None:
         try:
             self.hub.check(None, view)
         except Problem as problem:
@@ -177,7 +177,7 @@ class _Watch:
 
     def begin(self, store: KeyValueStore, since: int | None) -> None:
         """Start sending the changes after the store revision `since`. If `since` is None, send only future changes."""
-        since = self.view.skip_quiet(store, since)
+        since = self.view.skip_unchanged(store, since)
         if since is not None and since < store.oldest_revision:
             self.send(self.view.begin(store.revision))
             self.end(self.view.canceled(store.oldest_revision))

@@ -14,12 +14,12 @@ from typing import TypeAlias, cast
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from hraft.cooperative_scheduler import CooperativeScheduler, Steps
 from hraft.kv.history import Event
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import LongWork, Steps
 from hraft.node import NodeService
-from hraft.turn_share import LOCKS_TURN_SECONDS
-from hraft.web.store.watch_hub import Interests
+from hraft.time_budget import LOCKS_TURN_SECONDS
+from hraft.web.store.watch_hub import SubscriptionIndex
 
 #: The maximum number of events that are queued for a busy subscriber. On overflow, they are replaced by a single None.
 KEPT_EVENTS_COUNT = 64
@@ -69,10 +69,10 @@ class KeyChanges:
     def __init__(self, node: NodeService, clock: IReactorTime) -> None:
         self._node = node
         self._subscriptions: dict[_Range, dict[Subscription, None]] = {}
-        self._interests: Interests[_Range] = Interests()
+        self._interests: SubscriptionIndex[_Range] = SubscriptionIndex()
         #: The last revision that was read from the history.
         self._position = 0
-        self.delivering = LongWork(clock, LOCKS_TURN_SECONDS)
+        self.delivering = CooperativeScheduler(clock, LOCKS_TURN_SECONDS)
         node.observe(self)
 
     @property

@@ -24,16 +24,16 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hraft import errors
+from hraft.cooperative_scheduler import CooperativeScheduler, Steps
 from hraft.etcd.errors import EXHAUSTED, UNAVAILABLE, UNKNOWN, EtcdError, error_of
 from hraft.etcd.key_changes import KeyChanges
-from hraft.etcd.queue_order import Queued, QueueOrders, present_record, queue_of
+from hraft.etcd.queue_order import Queued, QueueIndex, present_record, queue_of
 from hraft.kv.commands import Command, Compare, DeleteRange, Once, OpenSession, Put, Transaction, encode_command
 from hraft.kv.records import Record
 from hraft.kv.results import NotDone, PutDone, Refused, Result, SessionOpened, Transacted, result_of
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import LongWork, Steps
 from hraft.node import NodeService
-from hraft.turn_share import LOCKS_TURN_SECONDS
+from hraft.time_budget import LOCKS_TURN_SECONDS
 from hraft.web.plans import submit_and_apply
 
 _log = Logger()
@@ -49,7 +49,13 @@ _GRANTED_COUNT = 10_000
 #: no user can write in them.
 _SESSION_OWNER = "etcd locks"
 #: Temporary errors, which stop occurring when the cluster has a leader again.
-_PASSING: Final = (errors.NotLeader, errors.ProposalDropped, errors.ReadFailed, errors.PeerUnreachable, errors.OutcomeUnknown)
+_TEMPORARY_ERRORS: Final = (
+    errors.NotLeader,
+    errors.ProposalDropped,
+    errors.ReadFailed,
+    errors.PeerUnreachable,
+    errors.OutcomeUnknown,
+)
 
 
 def _stopped() -> EtcdError:
@@ -71,10 +77,10 @@ class LockQueues:
         self._node = node
         self._clock = clock
         self._changes = KeyChanges(node, clock)
-        self._orders = QueueOrders(lambda: self._store)
-        self._searching = LongWork(clock, LOCKS_TURN_SECONDS)
+        self._orders = QueueIndex(lambda: self._store)
+        self._searching = CooperativeScheduler(clock, LOCKS_TURN_SECONDS)
         #: Ends large numbers of calls a few at a time, so that the event loop is not blocked.
-        self.endings = LongWork(clock, LOCKS_TURN_SECONDS)
+        self.endings = CooperativeScheduler(clock, LOCKS_TURN_SECONDS)
         #: The running tasks. The value is True for a client's call, and False for a background task that puts or deletes the key
         #: of a call.
         self._tasks: dict[Deferred[Any], bool] = {}
@@ -137,7 +143,7 @@ class LockQueues:
         while True:
             try:
                 return await attempt()
-            except _PASSING as error:
+            except _TEMPORARY_ERRORS as error:
                 if self._is_stopped or isinstance(error, errors.NodeRemoved | errors.DiskFull | errors.QuotaExceeded):
                     raise
             await deferLater(self._clock, RETRY_SECONDS)
@@ -177,7 +183,7 @@ class LockQueues:
 
         def leave(own: Record | None) -> None:
             if own is not None:
-                self._start(self._leave(name, put.key, own), is_call=False).addErrback(_log_defect)
+                self._start(self._leave(name, put.key, own), is_call=False).addErrback(_log_unexpected_failure)
 
         joining.addBoth(pass_on)
         try:
@@ -337,7 +343,7 @@ def _cancel_all(tasks: list[Deferred[Any]]) -> Steps[None]:
         yield
 
 
-def _log_defect(failure: Failure) -> None:
+def _log_unexpected_failure(failure: Failure) -> None:
     """Log an unexpected failure to delete a lock key. Ignore expected errors; the key then remains until its lease ends."""
     if failure.value is None or error_of(failure.value) is None:
         _log.failure("a call could not leave the queue of a lock", failure)

@@ -10,6 +10,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from hraft.cooperative_scheduler import Steps
 from hraft.errors import LeaseNotFound, LoginNeeded
 from hraft.etcd.errors import INTERNAL, UNAVAILABLE, UNKNOWN, EtcdError, check_key, error_of
 from hraft.etcd.messages import (
@@ -34,11 +35,10 @@ from hraft.http.messages import Request
 from hraft.kv.commands import Compare, DeleteRange, GrantLease, Put, Transaction
 from hraft.kv.records import Record
 from hraft.kv.results import LeaseGranted, Result, Transacted
-from hraft.long_work import Steps
 from hraft.node import NodeService
-from hraft.web.permissions import READER, WRITER, Keys, OfLease, check_keys, check_role, forbidden
+from hraft.web.permissions import READER, WRITER, Keys, LeaseAccess, check_keys, check_role, forbidden
 from hraft.web.plans import Call, Plan
-from hraft.web.store.watch_hub import WATCH_LOOK_SECONDS, Hub, Stream
+from hraft.web.store.watch_hub import WATCH_CHECK_SECONDS, Hub, Stream
 
 _log = Logger()
 
@@ -78,7 +78,7 @@ def _acquired(
         puts[key] = record.mod_revision
         return answer(key, record)
 
-    return Call(ask, (keys, OfLease(lease)) if lease else (keys,), puts)
+    return Call(ask, (keys, LeaseAccess(lease)) if lease else (keys,), puts)
 
 
 def _written(service: EtcdService, transaction: Transaction) -> Plan[HeaderResponse]:
@@ -211,7 +211,7 @@ class Observation:
 
         self._counted_in.add(self)
         if needs_leader:
-            self._timer = self._service.clock.callLater(WATCH_LOOK_SECONDS, self._check_leader, stream)
+            self._timer = self._service.clock.callLater(WATCH_CHECK_SECONDS, self._check_leader, stream)
         self._task = self._service.queues.observe(self._name, send)
         self._task.addErrback(ended)
         return self
@@ -223,7 +223,7 @@ class Observation:
             self._timer = None
             self._service.queues.endings.start(self._end_without_leader(stream))
         else:
-            self._timer = self._service.clock.callLater(WATCH_LOOK_SECONDS, self._check_leader, stream)
+            self._timer = self._service.clock.callLater(WATCH_CHECK_SECONDS, self._check_leader, stream)
 
     def _end_without_leader(self, stream: Stream) -> Steps[None]:
         if self._task is not None:

@@ -21,8 +21,8 @@ from typing import Annotated, Any, Final, TypeAlias, TypeVar, Union, cast, get_a
 import msgspec
 from msgspec import Struct, field
 
+from hraft.cooperative_scheduler import Steps, wait_behind_large_jobs
 from hraft.kv.json_input import check_names, object_of
-from hraft.long_work import Steps, in_turn
 from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT
 
 Int64: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
@@ -785,7 +785,7 @@ def _append_list(body: bytearray, values: list[Any], write: Callable[[Any], Any]
             if not is_last and end - begin < STEP_RECORDS_COUNT and size_bytes < STEP_BYTES:
                 continue
             if size_bytes >= STEP_BYTES:
-                yield from in_turn()
+                yield from wait_behind_large_jobs()
             body += _encode(write(values[begin:end]))[1:-1]
         values[begin:end] = [None] * (end - begin)
         begin, size_bytes = end, 0

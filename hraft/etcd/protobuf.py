@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar, Union, cast, get_args, get_origin, get_t
 import msgspec
 from msgspec import Struct
 
+from hraft.cooperative_scheduler import Steps, wait_behind_large_jobs
 from hraft.etcd.messages import (
     DeleteRangeResponse,
     KeyValue,
@@ -28,7 +29,6 @@ from hraft.etcd.messages import (
     ResponseTooLarge,
     TxnResponse,
 )
-from hraft.long_work import Steps, in_turn
 from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT
 
 _NUMBERS: Final = {("Compare", "range_end"): 64, ("WatchResponse", "events"): 11}
@@ -221,7 +221,7 @@ class _Parts:
         kvs.reverse()
         while kvs:
             if len(kvs[-1].value) >= STEP_BYTES:
-                yield from in_turn()
+                yield from wait_behind_large_jobs()
             # Pop each key so that it is freed now. Freeing all keys at the end would block the event loop for too long.
             data = key_value(kvs.pop())
             step.append(b"%b%b%b" % (tag, varint(len(data)), data))
@@ -244,7 +244,7 @@ class _Parts:
         is_large = self._step_bytes >= 2 * STEP_BYTES
         self._step_count = self._step_bytes = 0
         if is_large:
-            yield from in_turn()
+            yield from wait_behind_large_jobs()
         yield
 
 

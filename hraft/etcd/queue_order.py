@@ -14,16 +14,16 @@ from typing import TypeAlias
 from sortedcontainers import SortedList
 
 from hraft import limits
+from hraft.cooperative_scheduler import Steps
 from hraft.kv.ranges import prefix_end
 from hraft.kv.records import Record
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import Steps
 
 #: A queue with at most this many keys is not cached. Each search reads all its keys.
 SHORT_QUEUE_KEYS_COUNT = 32
 #: The number of keys or history events to read before yielding, so that the event loop is not blocked.
 STEP_KEYS_COUNT = 256
-#: The maximum number of queues for which a sorted copy (`_Order`) is cached.
+#: The maximum number of queues for which a sorted copy (`_SortedQueue`) is cached.
 ORDERS_COUNT = 256
 #: The maximum number of keys in all cached copies together. Each waiter has a lease, and the number of leases is limited, so a
 #: key range with more keys than this cannot be a real queue.
@@ -43,7 +43,7 @@ def present_record(store: KeyValueStore, key: bytes, create_revision: int) -> Re
     return record if record is not None and record.create_revision == create_revision else None
 
 
-class _Order:
+class _SortedQueue:
     """A sorted copy of one queue, as it was at the store revision `revision`.
 
     `entries` holds a (create revision, key) pair for every key that was in the queue at that revision. The only pairs that may be
@@ -106,7 +106,7 @@ class _Order:
         return self.entries[place] if 0 <= place < len(self.entries) else None
 
 
-class QueueOrders:
+class QueueIndex:
     """Searches the lock and election queues on one node, and caches sorted copies of the long ones.
 
     `store` is a function that returns the node's current store, because installing a snapshot replaces the store with one at a
@@ -116,7 +116,7 @@ class QueueOrders:
     def __init__(self, store: Callable[[], KeyValueStore]) -> None:
         self._store = store
         #: The sorted copy of each cached queue, by queue name. The least recently used comes first.
-        self._orders: OrderedDict[bytes, _Order] = OrderedDict()
+        self._orders: OrderedDict[bytes, _SortedQueue] = OrderedDict()
 
     def find(self, name: bytes, before: int | None) -> Steps[Queued | None]:
         """Return the newest key in the queue `name` that was created before the revision `before`, with its record.
@@ -146,17 +146,17 @@ class QueueOrders:
                 return found[0], record
             yield
 
-    def _order_of(self, name: bytes, keys_count: int) -> _Order:
+    def _order_of(self, name: bytes, keys_count: int) -> _SortedQueue:
         orders = self._orders
         if name not in orders:
             keys_count += sum(len(order.entries) for order in orders.values())
             while len(orders) >= ORDERS_COUNT or keys_count > ORDERED_KEYS_COUNT:
                 keys_count -= len(orders.popitem(last=False)[1].entries)
-            orders[name] = _Order(name)
+            orders[name] = _SortedQueue(name)
         orders.move_to_end(name)
         return orders[name]
 
-    def _search(self, order: _Order, keys_count: int, before: int | None) -> Steps[Queued | None]:
+    def _search(self, order: _SortedQueue, keys_count: int, before: int | None) -> Steps[Queued | None]:
         # Bring the sorted copy up to date first. An outdated copy could lack a key that is ahead of the caller's key, and the
         # lock would then have two holders.
         needed_revision = self._store().revision if before is None else before

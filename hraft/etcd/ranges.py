@@ -9,6 +9,7 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any, Final, TypeAlias
 
+from hraft.cooperative_scheduler import Steps
 from hraft.etcd.errors import (
     REFUSALS,
     EtcdError,
@@ -30,7 +31,6 @@ from hraft.kv.results import (
     DeleteDone,
 )
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import Steps
 from hraft.web.bodies import STEP_RECORDS_COUNT
 
 #: The number of keys to sort before yielding, so that the event loop is not blocked.
@@ -46,14 +46,14 @@ def bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
     return key, TO_THE_LAST if range_end == b"\0" else range_end or None
 
 
-def found_in(store: KeyValueStore, request: RangeRequest) -> Steps[Found]:
+def look_up_range(store: KeyValueStore, request: RangeRequest) -> Steps[Found]:
     """Look up the keys of a range at the revision that the request names.
 
     If the request names no revision, use the state of the store when this generator first runs. The returned iterator stays valid
     while the store changes.
     """
     if request.revision <= 0:
-        return found_now(store, request)
+        return look_up_current_range(store, request)
     revision = request.revision - 1
     if revision > store.revision:
         raise EtcdError(*REFUSALS["bad_revision"])
@@ -63,8 +63,8 @@ def found_in(store: KeyValueStore, request: RangeRequest) -> Steps[Found]:
     return islice(pairs, 0 if request.count_only else first_count(request)), count
 
 
-def found_now(store: KeyValueStore, request: RangeRequest) -> Found:
-    """Look up the keys of a range in the current state of the store. Unlike `found_in`, this ignores `request.revision`."""
+def look_up_current_range(store: KeyValueStore, request: RangeRequest) -> Found:
+    """Look up the keys of a range in the current state of the store. Unlike `look_up_range`, this ignores `request.revision`."""
     start, end = bounds(request.key, request.range_end)
     if end is None:
         record = store.get(start)
@@ -104,7 +104,7 @@ def first_count(request: RangeRequest) -> int | None:
     return request.limit if request.sort_target is SortTarget.KEY else min(request.limit + 1, sys.maxsize)
 
 
-def shaped(
+def build_range_response(
     request: RangeRequest, pairs: Iterable[tuple[bytes, Record]], count: int | None, header: ResponseHeader
 ) -> Steps[RangeResponse]:
     """Filter, sort and limit the keys in `pairs` as the request asks, and return the response.

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from operator import eq, gt, lt, ne
 from typing import Any, Final
 
+from hraft.cooperative_scheduler import Steps
 from hraft.etcd.errors import EXHAUSTED, REFUSALS, EtcdError
 from hraft.etcd.messages import (
     Compare,
@@ -20,10 +21,9 @@ from hraft.etcd.messages import (
     TxnRequest,
     TxnResponse,
 )
-from hraft.etcd.ranges import Found, found_in, found_now, key_value, shaped
+from hraft.etcd.ranges import Found, build_range_response, key_value, look_up_current_range, look_up_range
 from hraft.http.memory import CONNECTIONS_BYTES
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import Steps
 from hraft.web.bodies import STEP_RECORDS_COUNT
 
 _RELATIONS: Final = {CompareResult.EQUAL: eq, CompareResult.GREATER: gt, CompareResult.LESS: lt, CompareResult.NOT_EQUAL: ne}
@@ -58,12 +58,12 @@ class ReadTransaction:
 
     def _take(self, request: TxnRequest) -> None:
         for compare in request.compare:
-            self._found[id(compare)] = found_now(self._store, RangeRequest(compare.key, compare.range_end))
+            self._found[id(compare)] = look_up_current_range(self._store, RangeRequest(compare.key, compare.range_end))
         for operation in (*request.success, *request.failure):
             if operation.request_txn is not None:
                 self._take(operation.request_txn)
             elif operation.request_range is not None and operation.request_range.revision <= 0:
-                self._found[id(operation.request_range)] = found_now(self._store, operation.request_range)
+                self._found[id(operation.request_range)] = look_up_current_range(self._store, operation.request_range)
 
     def response(self, request: TxnRequest, header: ResponseHeader) -> Steps[TxnResponse]:
         """Evaluate the comparisons, run the reads of the selected branch, and return the response. May raise EtcdError."""
@@ -96,8 +96,8 @@ class ReadTransaction:
     def _range(self, request: RangeRequest) -> Steps[RangeResponse]:
         if request.revision > self._revision:
             raise EtcdError(*REFUSALS["bad_revision"])
-        found = (yield from found_in(self._store, request)) if request.revision > 0 else self._found.pop(id(request))
-        response = yield from shaped(request, *found, ResponseHeader(revision=self._revision))
+        found = (yield from look_up_range(self._store, request)) if request.revision > 0 else self._found.pop(id(request))
+        response = yield from build_range_response(request, *found, ResponseHeader(revision=self._revision))
         for number, kv in enumerate(response.kvs, 1):
             self._size_bytes += _KEY_BYTES + len(kv.key) + len(kv.value)
             if number % STEP_RECORDS_COUNT == 0:

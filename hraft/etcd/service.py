@@ -18,6 +18,7 @@ from twisted.internet.defer import maybeDeferred
 
 from hraft import errors, limits
 from hraft.auth.logins import Logins
+from hraft.cooperative_scheduler import Steps
 from hraft.etcd.errors import (
     INVALID,
     NOT_FOUND,
@@ -63,7 +64,7 @@ from hraft.etcd.messages import (
     TxnResponse,
     WatchCreateRequest,
 )
-from hraft.etcd.ranges import bounds, deleted_of, found_in, key_value, previous_of, shaped
+from hraft.etcd.ranges import bounds, build_range_response, deleted_of, key_value, look_up_range, previous_of
 from hraft.etcd.transactions import NO_LEASE, delete_of, plan_of, put_of
 from hraft.etcd.writes import applied_write
 from hraft.http.messages import Request, Response
@@ -86,7 +87,6 @@ from hraft.kv.results import (
     Written,
 )
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import Steps
 from hraft.member_names import name_of
 from hraft.net.addresses import url_of
 from hraft.node import NodeService
@@ -106,7 +106,7 @@ from hraft.node.health import (
 from hraft.peers.interface import MemberChange
 from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT
 from hraft.web.guard import logged_in
-from hraft.web.permissions import ADMIN, ALL_KEYS, BEFORE_LOGIN, READER, WRITER, Keys, OfLease, Permission
+from hraft.web.permissions import ADMIN, ALL_KEYS, BEFORE_LOGIN, READER, WRITER, Keys, LeaseAccess, Permission
 from hraft.web.plans import LINEARIZABLE, LOCAL, Call, Plan, Read, check_caught_up, until_applied
 from hraft.web.routing import Endpoint
 from hraft.web.store.leases import LeaseClock
@@ -165,8 +165,8 @@ class EtcdService:
         check_key(message.key)
 
         def steps(store: KeyValueStore) -> Steps[RangeResponse]:
-            found, count = yield from found_in(store, message)
-            return (yield from shaped(message, found, count, self.header(store.revision)))
+            found, count = yield from look_up_range(store, message)
+            return (yield from build_range_response(message, found, count, self.header(store.revision)))
 
         def answer(store: KeyValueStore) -> RangeResponse | Steps[RangeResponse]:
             is_usual = message == RangeRequest(message.key, serializable=message.serializable)
@@ -271,7 +271,7 @@ class EtcdService:
                 return LeaseResponse(self.header(), message.id)
             return LeaseResponse(self.header(), message.id, times.ttl_seconds)
 
-        return Call(ask, (OfLease(message.id),))
+        return Call(ask, (LeaseAccess(message.id),))
 
     def revoke_lease(self, message: LeaseRequest, request: Request) -> Plan[HeaderResponse]:
         """End a lease and delete its keys."""
@@ -297,7 +297,7 @@ class EtcdService:
             keys = list(lease.keys) if message.keys else []
             return LeaseResponse(self.header(), message.id, int(times.remaining_seconds), times.ttl_seconds, keys)
 
-        return Call(ask, (OfLease(message.id, shows_keys=message.keys),))
+        return Call(ask, (LeaseAccess(message.id, shows_keys=message.keys),))
 
     def list_leases(self, message: None, request: Request) -> Plan[LeaseLeasesResponse]:
         """Return the ids of all leases.
@@ -403,7 +403,7 @@ class EtcdService:
         def answer(store: KeyValueStore) -> Steps[HashResponse]:
             header, compact_revision = self.header(store.revision), store.oldest_revision + 2 if store.is_compacted else -1
             found = 1  # Start at 1, so that even an empty store has a nonzero hash.
-            pairs, _ = yield from found_in(store, RangeRequest(b"\0", b"\0", revision=message.revision))
+            pairs, _ = yield from look_up_range(store, RangeRequest(b"\0", b"\0", revision=message.revision))
             for number, (key, record) in enumerate(pairs):
                 revisions = record.create_revision, record.mod_revision
                 found = crc32(b"%d %d %d " % (len(key), *revisions) + key, crc32(record.value, found))

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias, cast
 
 from hraft import limits
+from hraft.cooperative_scheduler import Steps
 from hraft.etcd.errors import (
     FAILING_LEASES,
     INVALID,
@@ -28,7 +29,7 @@ from hraft.etcd.messages import (
     TxnRequest,
     TxnResponse,
 )
-from hraft.etcd.ranges import Found, bounds, deleted_of, first_count, found_in, previous_of, shaped
+from hraft.etcd.ranges import Found, bounds, build_range_response, deleted_of, first_count, look_up_range, previous_of
 from hraft.etcd.read_transactions import ReadTransaction, simple_operations
 from hraft.etcd.writes import applied_write
 from hraft.kv import commands
@@ -48,7 +49,6 @@ from hraft.kv.results import (
     TransactionDone,
 )
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import Steps
 from hraft.web.bodies import STEP_RECORDS_COUNT
 from hraft.web.permissions import touches_of
 from hraft.web.plans import LINEARIZABLE, LOCAL, Plan, Read, Then
@@ -82,7 +82,7 @@ def plan_of(message: TxnRequest, header: _Header) -> Plan[TxnResponse]:
             return write(transaction, past)
         # Some reads at past revisions have failed. As in etcd, the transaction must fail only if it executes a branch that
         # contains such a read, so rewrite those branches to make the store reject them.
-        checked = _without(unavailable, message, transaction)
+        checked = _with_failing_branches(unavailable, message, transaction)
         try:
             checked.check()
         # The rewritten transaction is invalid if several nested transactions contain failed reads. Report the first read error.
@@ -198,7 +198,7 @@ def _responses(
         else:
             wanted = cast(RangeRequest, operation.request_range)
             present = ((pair.key, pair.record) for pair in result.pairs), result.count
-            found = yield from shaped(wanted, *past.get(id(wanted), present), header)
+            found = yield from build_range_response(wanted, *past.get(id(wanted), present), header)
             responses.append(ResponseOp(response_range=found))
     return responses
 
@@ -254,7 +254,7 @@ class _PastReads:
 
     def _read(self, request: RangeRequest) -> Steps[Found]:
         needs_values = not request.keys_only or request.sort_target is SortTarget.VALUE
-        found, count = yield from found_in(self._store, request)
+        found, count = yield from look_up_range(self._store, request)
         pairs = []
         for key, record in found:
             pairs.append((key, record))
@@ -272,7 +272,9 @@ class _PastReads:
 NO_LEASE: Final = 2**63 - 1
 
 
-def _without(unavailable: Mapping[int, tuple[int, str]], request: TxnRequest, transaction: Transaction) -> Transaction:
+def _with_failing_branches(
+    unavailable: Mapping[int, tuple[int, str]], request: TxnRequest, transaction: Transaction
+) -> Transaction:
     """Return a copy of `transaction` that the store rejects if it executes a branch with a failed read.
 
     `unavailable` maps the id() of each failed RangeRequest to its error. A branch that contains such a read is replaced by a put
@@ -287,7 +289,7 @@ def _without(unavailable: Mapping[int, tuple[int, str]], request: TxnRequest, tr
                 return
         for each, operation in zip(asked, operations, strict=True):
             nested = each.request_txn
-            yield operation if nested is None else _without(unavailable, nested, cast(Transaction, operation))
+            yield operation if nested is None else _with_failing_branches(unavailable, nested, cast(Transaction, operation))
 
     then, otherwise = branch(request.success, transaction.then), branch(request.failure, transaction.otherwise)
     return Transaction(transaction.compare, tuple(then), tuple(otherwise))

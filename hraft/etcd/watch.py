@@ -69,7 +69,7 @@ class EtcdWatch(WatchFilter):
     def event_form(self) -> Hashable:
         return type(self), self.wants_previous, self.filters
 
-    def skip_quiet(self, store: KeyValueStore, since: int | None) -> int | None:
+    def skip_unchanged(self, store: KeyValueStore, since: int | None) -> int | None:
         """Return the store revision after which the watch should start, given that the client has asked for `since`.
 
         Return the current revision if the watch covers a single key and that key has not changed after `since`. In all other

@@ -7,7 +7,7 @@ These limits ensure that no client can block the node:
 
 - An HTTP/1.1 connection has one request in progress. When more than 16 KiB of pipelined requests are waiting, the node stops
   reading the socket.
-- `hraft/turn_share.py` limits the time that requests, TLS handshakes and watches may use in one reactor turn (one iteration of
+- `hraft/time_budget.py` limits the time that requests, TLS handshakes and watches may use in one reactor turn (one iteration of
   the event loop).
 - `memory.py` limits the total size of the buffered data.
 - `hraft/limits.py` limits the number of keys in a log entry, so that no entry takes longer than 50 ms to apply.

@@ -50,7 +50,7 @@ GUEST_GRACE_SECONDS = 0.5
 LOGIN_SECONDS = 2.0
 
 
-class Standing(IntEnum):
+class ConnectionPriority(IntEnum):
     """The priority of a connection when the node must close one to make room. Lower values are closed first.
 
     The priority depends on what the client has done on the connection. Only a user (an authenticated client, or any client if
@@ -70,7 +70,7 @@ class Standing(IntEnum):
     HOLDING = 4
 
 
-NEW, ASKED, UNKNOWN, SERVED, HOLDING = Standing
+NEW, ASKED, UNKNOWN, SERVED, HOLDING = ConnectionPriority
 #: For each priority, how long an idle connection is protected from being closed to make room for a new client. The Python clients
 #: do not reuse a connection that has been idle for the longest of these times.
 KEPT_SECONDS = {
@@ -123,7 +123,7 @@ class Admission:
         self.guest_paths = _any_of(each for part in patterns for each in part.guest_paths)
         self._served_paths = tuple(each for part in patterns for each in part.served_paths)
 
-    def standing_after(self, path: bytes, status: int, is_renewal: bool) -> Standing:
+    def standing_after(self, path: bytes, status: int, is_renewal: bool) -> ConnectionPriority:
         """Return the priority that a user's HTTP/1 connection earns by a response with this path and status."""
         if is_renewal and status == 200:
             return HOLDING
@@ -137,7 +137,7 @@ def _any_of(patterns: Iterable[bytes]) -> re.Pattern[bytes]:
 
 class _Connection(Protocol):
     @property
-    def turn(self) -> tuple[Standing, float] | None: ...
+    def turn(self) -> tuple[ConnectionPriority, float] | None: ...
 
 
 C = TypeVar("C", bound=_Connection)
@@ -151,9 +151,9 @@ class IdleConnections(Generic[C]):
     """
 
     def __init__(self) -> None:
-        self._queues: list[OrderedDict[C, None]] = [OrderedDict() for _ in Standing]
+        self._queues: list[OrderedDict[C, None]] = [OrderedDict() for _ in ConnectionPriority]
 
-    def add(self, connection: C, standing: Standing) -> None:
+    def add(self, connection: C, standing: ConnectionPriority) -> None:
         """Record that the connection is idle from now on: the node is waiting for its client."""
         queue = self._queues[standing]
         queue[connection] = None
@@ -181,7 +181,7 @@ class IdleConnections(Generic[C]):
                 return None
         return None
 
-    def _oldest(self, standing: Standing) -> tuple[C, float] | None:
+    def _oldest(self, standing: ConnectionPriority) -> tuple[C, float] | None:
         """Return the first queued connection that still has this priority, and the time when it became idle; or None."""
         queue = self._queues[standing]
         while queue:

@@ -32,6 +32,7 @@ from twisted.web.server import version
 from zope.interface import implementer
 
 from hraft import limits
+from hraft.cooperative_scheduler import CooperativeScheduler
 from hraft.http.admission import (
     ASKED,
     GUEST_SECONDS,
@@ -42,7 +43,7 @@ from hraft.http.admission import (
     SERVED,
     UNKNOWN,
     Admission,
-    Standing,
+    ConnectionPriority,
 )
 from hraft.http.http2 import PREFACE, Application, Http2Connection
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
@@ -52,9 +53,8 @@ from hraft.http.request_parser import RequestParser
 from hraft.http.resource import ApiResource
 from hraft.http.streams import StreamedResponse, Streaming
 from hraft.http.turns import Renewals, Scheduler
-from hraft.long_work import LongWork
 from hraft.net.sockets import enable_options, limit_unsent, send
-from hraft.turn_share import SLICE_SECONDS, DeferredCall
+from hraft.time_budget import SLICE_SECONDS, PostponedCall
 
 #: Large responses are written to the transport in portions of this size, as the client reads.
 ANSWER_PORTION_BYTES = 64 * 1024
@@ -74,7 +74,7 @@ HTTP_CLOSE_TIMEOUT_SECONDS = 15.0
 GATHERING_COUNT, _REGULAR_SECONDS = 200, 0.5
 
 
-class Answering(Protocol):
+class HttpApplication(Protocol):
     """The application that a site serves."""
 
     #: The value of the X-Hraft-Cluster header in each response. If it is empty, the header is omitted.
@@ -93,11 +93,11 @@ class Answering(Protocol):
 class Site(Protocol):
     """The parts of `hraft.http.site.HttpSite` that a connection uses."""
 
-    api: Answering
+    api: HttpApplication
     clock: IReactorTime
     scheduler: Scheduler
     renewals: Renewals
-    events: LongWork
+    events: CooperativeScheduler
     memory: MemoryBudget
     common: ServerHeaders
     admission: Admission
@@ -107,7 +107,7 @@ class Site(Protocol):
     def opened(self, connection: Connection, is_guest: bool = False) -> None: ...
 
     @property
-    def waits_for(self) -> Callable[[Connection, Standing], None]: ...
+    def waits_for(self) -> Callable[[Connection, ConnectionPriority], None]: ...
 
     @property
     def connections_count(self) -> int: ...
@@ -187,7 +187,7 @@ class HttpConnection(protocol.Protocol):
         self._state = IDLE
         #: When the node began to wait for the client, in the states IDLE and RECEIVING.
         self._waiting_since_seconds = 0.0
-        self._timer: IDelayedCall | DeferredCall | None = None
+        self._timer: IDelayedCall | PostponedCall | None = None
         self._has_asked = False
         #: The HTTP/2 protocol that has taken over this connection, or None if the client uses HTTP/1.
         self._successor: Http2Connection | None = None
@@ -202,7 +202,7 @@ class HttpConnection(protocol.Protocol):
         #: Whether `_serve` is running. If so, its loop starts the next request, and `_answered` must not call it again.
         self._is_serving = False
         #: The call that continues with pipelined requests, or with a large response, after other clients have been served.
-        self._later: DeferredCall | None = None
+        self._later: PostponedCall | None = None
         #: Close the connection after the current response.
         self._is_last = False
         #: The client has closed its sending side. It may still be reading, or it may have disconnected.
@@ -223,7 +223,7 @@ class HttpConnection(protocol.Protocol):
         #: Reading from the transport is paused.
         self._is_paused = False
 
-    def serve(self, api: Answering, common: ServerHeaders) -> None:
+    def serve(self, api: HttpApplication, common: ServerHeaders) -> None:
         """Switch to `api`, starting with the next request. `common` renders the headers that all responses share."""
         self._api = api
         self._common = common
@@ -363,7 +363,7 @@ class HttpConnection(protocol.Protocol):
             self.transport.resumeProducing()
 
     @property
-    def turn(self) -> tuple[Standing, float] | None:
+    def turn(self) -> tuple[ConnectionPriority, float] | None:
         """The connection's priority and the time since when it is idle, or None if it must not be closed to make room.
 
         The site uses this at its connection limit, to choose the connection that a new client replaces.
@@ -513,7 +513,7 @@ class HttpConnection(protocol.Protocol):
         elif problem is not None:
             raise problem
         elif is_first:
-            self._invite()
+            self._send_continue()
 
     def _head_checked(self, problem: Problem | None, is_first: bool) -> None:
         if self._checking is None:  # The check was synchronous, or the connection was closed meanwhile.
@@ -521,12 +521,12 @@ class HttpConnection(protocol.Protocol):
         self._checking = None
         if problem is None:
             if is_first:
-                self._invite()
+                self._send_continue()
             self._set_reading()
         else:
             self.refuse(problem)
 
-    def _invite(self) -> None:
+    def _send_continue(self) -> None:
         """Send `100 Continue` if the client is waiting for it before sending the request body."""
         if self._requests.expects_continue:
             self._unsent += b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -662,7 +662,7 @@ class HttpConnection(protocol.Protocol):
         self._site.waits_for(self, self._standing)
         if self._timer is None:
             self._start_timer(self._timeout_seconds, self._close_idle_connection)
-        elif is_receiving and not isinstance(self._timer, DeferredCall) and self._timer.getTime() > now + self._timeout_seconds:
+        elif is_receiving and not isinstance(self._timer, PostponedCall) and self._timer.getTime() > now + self._timeout_seconds:
             # Reset the timer only if it would fire too late. A timer that fires too early reschedules itself.
             self._timer.reset(self._timeout_seconds)
 

@@ -34,15 +34,15 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from hraft import limits
-from hraft.http.admission import ASKED, GUEST_SECONDS, HOLDING, KEPT_SECONDS, NEW, SERVED, UNKNOWN, Admission, Standing
+from hraft.cooperative_scheduler import Steps
+from hraft.http.admission import ASKED, GUEST_SECONDS, HOLDING, KEPT_SECONDS, NEW, SERVED, UNKNOWN, Admission, ConnectionPriority
 from hraft.http.h2_state import H2State
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import Sender, address_of
 from hraft.http.problems import NOT_DONE, Problem, retry_later, too_slow
 from hraft.http.turns import Scheduler
-from hraft.long_work import Steps
-from hraft.net.sockets import enable_options, lose_after, send
-from hraft.turn_share import SLICE_SECONDS, DeferredCall
+from hraft.net.sockets import enable_options, send, set_dead_peer_timeout
+from hraft.time_budget import SLICE_SECONDS, PostponedCall
 
 #: Every HTTP/2 connection begins with these bytes (RFC 9113, Section 3.4). HTTP/1.1 has no method named PRI.
 PREFACE: Final = b"PRI "
@@ -127,7 +127,7 @@ class Site(Protocol):
     def opened(self, connection: Any, is_guest: bool = False) -> None: ...
 
     @property
-    def waits_for(self) -> Callable[[Any, Standing], None]: ...
+    def waits_for(self) -> Callable[[Any, ConnectionPriority], None]: ...
 
     def refused(self, connection: Any) -> None: ...
 
@@ -281,7 +281,7 @@ class Http2Connection(protocol.Protocol):
         self._unread = bytearray()
         self._is_parsing = False
         #: The call that continues to parse and send after other clients have been served.
-        self._later: DeferredCall | None = None
+        self._later: PostponedCall | None = None
         self._is_paused = False
         #: How many bytes have been received since the write buffer became full.
         self._ahead_bytes = 0
@@ -306,7 +306,7 @@ class Http2Connection(protocol.Protocol):
 
     def connectionMade(self) -> None:
         enable_options(self.transport, "setTcpNoDelay")
-        lose_after(self.transport, VANISHED_SECONDS)
+        set_dead_peer_timeout(self.transport, VANISHED_SECONDS)
         self.transport.registerProducer(self, True)
         self._peer = address_of(self.transport.getPeer())
         self._site.opened(self, self._is_guest)
@@ -352,7 +352,7 @@ class Http2Connection(protocol.Protocol):
         self._memory.hold(self, 0)
 
     @property
-    def turn(self) -> tuple[Standing, float] | None:
+    def turn(self) -> tuple[ConnectionPriority, float] | None:
         """The connection's priority and the time since when it is idle, or None if it must not be closed to make room.
 
         As with `HttpConnection.turn`, the result is None while the node is working for an authenticated user.
@@ -370,7 +370,7 @@ class Http2Connection(protocol.Protocol):
         """Whether a call of an authenticated user is being answered."""
         return any(stream.sender.is_user and stream.is_busy for stream in self._streams.values())
 
-    def _note_use(self, standing: Standing, is_user: bool) -> None:
+    def _note_use(self, standing: ConnectionPriority, is_user: bool) -> None:
         """Record activity on the connection, and raise its priority to `standing`.
 
         Anonymous activity (`is_user` is False) raises the priority to ASKED at most. It does not extend a higher priority either,
@@ -508,13 +508,13 @@ class Http2Connection(protocol.Protocol):
             if stream is not None:
                 self._remove(stream)
                 if not stream.has_begun and self._clock.seconds() - stream.opened_seconds < AT_ONCE_SECONDS:
-                    self._count_idle_frame()
+                    self._count_noop_frame()
         else:
             if isinstance(event, RemoteSettingsChanged) and SettingCodes.INITIAL_WINDOW_SIZE in event.changed_settings:
                 # This setting changes the windows of all streams, without a WINDOW_UPDATE frame (RFC 9113, Section 6.9.2).
                 self._unblock_all()
             if not self._has_sent:
-                self._count_idle_frame()
+                self._count_noop_frame()
             self._has_sent = False
 
     def _unblock_all(self) -> None:
@@ -552,7 +552,7 @@ class Http2Connection(protocol.Protocol):
             if not self._count(stream) and stream.receiver is not None:
                 stream.receiver.refuse(self._memory.refusal())
         elif event.stream_ended is None:
-            self._count_idle_frame()
+            self._count_noop_frame()
         if stream.is_reading:
             self.acknowledge(stream)
         else:
@@ -567,7 +567,7 @@ class Http2Connection(protocol.Protocol):
             self._h2.acknowledge_received_data(size_bytes, stream.number)
             self._plan_send()
 
-    def _count_idle_frame(self) -> None:
+    def _count_noop_frame(self) -> None:
         """Count a no-op frame, and close the connection if the client sends too many of them.
 
         This stops a client that causes work without requesting anything, for example by cancelling each request immediately.

@@ -192,7 +192,7 @@ class RequestParser:
         headers = None if self._parser is not None else self._known.get(block) or self._recall_write(block)
         if headers is None:
             self._parse(end, True)
-            headers = self._meaning(block)
+            headers = self._parse_headers(block)
             self._remember(block, headers)
         self.headers, self._head_bytes = headers, end
         return headers
@@ -233,7 +233,7 @@ class RequestParser:
         if is_end:
             self._parser = None
 
-    def _meaning(self, block: bytes) -> _Headers:
+    def _parse_headers(self, block: bytes) -> _Headers:
         """Validate the header fields that llhttp has parsed from `block`, and convert them to a `_Headers`. Raises Problem."""
         # llhttp accepts whitespace before the first header, and NUL bytes. A server must reject both (RFC 9112, Section 2.2, and
         # RFC 9110, Section 5.5).

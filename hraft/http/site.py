@@ -15,6 +15,7 @@ from twisted.web.resource import Resource
 from zope.interface import implementer
 
 from hraft import limits
+from hraft.cooperative_scheduler import CooperativeScheduler, Steps
 from hraft.http.admission import (
     GRPC_GUESTS_COUNT,
     GUEST_GRACE_SECONDS,
@@ -23,17 +24,16 @@ from hraft.http.admission import (
     NEW,
     SPARE_GUESTS_COUNT,
     Admission,
+    ConnectionPriority,
     IdleConnections,
-    Standing,
 )
-from hraft.http.http1 import Answering, Connection, HttpConnection, ServerHeaders
+from hraft.http.http1 import Connection, HttpApplication, HttpConnection, ServerHeaders
 from hraft.http.http2 import PREFACE, Http2Connection
 from hraft.http.memory import MemoryBudget
 from hraft.http.problems import NOT_DONE, Problem, retry_later, stopping
 from hraft.http.turns import Renewals, Scheduler
-from hraft.long_work import LongWork, Steps
 from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT, close_now
-from hraft.turn_share import CONNECTIONS_TURN_SECONDS
+from hraft.time_budget import CONNECTIONS_TURN_SECONDS
 
 _WARNING_INTERVAL_SECONDS = 60.0
 
@@ -56,7 +56,7 @@ class HttpSite(ServerFactory):
 
     def __init__(
         self,
-        api: Answering,
+        api: HttpApplication,
         clock: IReactorTime,
         connections_count: int = limits.HTTP_CONNECTIONS_COUNT,
         admission: Admission | None = None,
@@ -82,12 +82,12 @@ class HttpSite(ServerFactory):
         self.scheduler = Scheduler(clock)
         self.renewals = Renewals(clock)
         #: The time budget for socket and timer events. Thousands of connections can have an event in one event loop iteration.
-        self.events = LongWork(clock, CONNECTIONS_TURN_SECONDS)
+        self.events = CooperativeScheduler(clock, CONNECTIONS_TURN_SECONDS)
         self.memory = MemoryBudget()
         self.api = api
         self.common = ServerHeaders(api.cluster)
 
-    def serve(self, api: Answering) -> None:
+    def serve(self, api: HttpApplication) -> None:
         """Serve this API from now on, also on open connections."""
         self.api = api
         self.common = ServerHeaders(api.cluster)
@@ -225,7 +225,7 @@ class HttpSite(ServerFactory):
                 return True
         return False
 
-    def _is_fresh(self, turn: tuple[Standing, float] | None) -> bool:
+    def _is_fresh(self, turn: tuple[ConnectionPriority, float] | None) -> bool:
         """Return whether a client is so new that its first request may not have been read yet."""
         return turn is not None and turn[0] is NEW and self.clock.seconds() - turn[1] < HTTP_GRACE_SECONDS
 

@@ -12,7 +12,7 @@ from zope.interface import implementer
 from hraft import limits
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import CLOSE, headers_of
-from hraft.net.sockets import lose_after
+from hraft.net.sockets import set_dead_peer_timeout
 
 #: A watcher whose machine acknowledges no data for this long is disconnected. This is longer than WATCH_UNREAD_SECONDS, so that a
 #: watcher that is merely slow hits that timeout first, and receives an error message with the reason.
@@ -106,7 +106,7 @@ class EventStream(Generic[ListenerT]):
         #: The transport's write buffer is full.
         self.is_full = False
         response.register(self)
-        lose_after(response.transport, WATCH_VANISHED_SECONDS)
+        set_dead_peer_timeout(response.transport, WATCH_VANISHED_SECONDS)
         self._listener = add(self)
 
     # --- called by the hub -----------------------------------------------------------------------

@@ -1,12 +1,12 @@
 """Schedules HTTP requests within their time budget for each reactor turn, that is, each event loop iteration.
 
-The budgets are defined in `hraft.turn_share`.
+The budgets are defined in `hraft.time_budget`.
 
 With many clients, a turn has three passes: receive all requests, answer them, and send all responses. This avoids system calls
 between two requests, which is faster because each system call evicts much of Python's code from the CPU caches.
 
 When small requests have used up their budget, the remaining ones continue in order in the following turns. Expensive responses,
-such as large pages, are rendered in steps (`hraft.long_work`), so they delay each other, but not small requests.
+such as large pages, are rendered in steps (`hraft.cooperative_scheduler`), so they delay each other, but not small requests.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from hraft import limits
+from hraft.cooperative_scheduler import CooperativeScheduler
 from hraft.errors import ProposalDropped
 from hraft.http.messages import Request
-from hraft.long_work import LongWork
-from hraft.turn_share import (
+from hraft.time_budget import (
     RENEWALS_TURN_SECONDS,
     REQUESTS_TURN_SECONDS,
     SLICE_SECONDS,
-    DeferredCall,
-    TurnShare,
+    PostponedCall,
+    TimeBudget,
 )
 
 #: The most responses in a row that are sent immediately, without waiting to be batched. With a single client there is nothing to
@@ -43,16 +43,16 @@ GATHER_SECONDS: Final = 0.05
 T = TypeVar("T")
 
 
-class Scheduler(TurnShare):
+class Scheduler(TimeBudget):
     """Schedules the HTTP requests of one node."""
 
     def __init__(self, clock: IReactorTime, limit_seconds: float = REQUESTS_TURN_SECONDS) -> None:
         super().__init__(clock, limit_seconds)
         #: Renders expensive responses in steps.
-        self.long_work = LongWork(clock, SLICE_SECONDS, REQUESTS_TURN_SECONDS)
+        self.long_work = CooperativeScheduler(clock, SLICE_SECONDS, REQUESTS_TURN_SECONDS)
         #: Ends large numbers of connections, streams or watches in steps. Its time slice is short, because the sockets are only
         #: closed in the next event loop iteration, which takes additional time.
-        self.endings = LongWork(clock, SLICE_SECONDS)
+        self.endings = CooperativeScheduler(clock, SLICE_SECONDS)
         #: The functions that will send the waiting responses in the next event loop iteration.
         self._unsent: deque[Callable[[], object]] = deque()
         #: `immediate_count` is how many more responses are sent immediately instead of being batched. `_last_immediate_count` is
@@ -107,15 +107,15 @@ class Renewals(Scheduler):
 
     def __init__(self, clock: IReactorTime) -> None:
         super().__init__(clock, RENEWALS_TURN_SECONDS)
-        self._gathered: dict[DeferredCall, None] = {}
+        self._gathered: dict[PostponedCall, None] = {}
         self._timer: IDelayedCall | None = None
 
-    def gather(self, function: Callable[[], object]) -> DeferredCall:
+    def gather(self, function: Callable[[], object]) -> PostponedCall:
         """Schedule `function` like `later`, but wait up to GATHER_SECONDS for other renewals.
 
         Renewals that run together share one trip to the leader and one round of the leader's heartbeats.
         """
-        call = DeferredCall(self, function)
+        call = PostponedCall(self, function)
         self._gathered[call] = None
         if self._timer is None:
             self._timer = self.clock.callLater(GATHER_SECONDS, self.release)
@@ -131,7 +131,7 @@ class Renewals(Scheduler):
             self._gathered.clear()
             self._wake()
 
-    def cancel(self, call: DeferredCall) -> None:
+    def cancel(self, call: PostponedCall) -> None:
         self._gathered.pop(call, None)
         if not self._gathered:
             self.release()
@@ -189,7 +189,7 @@ class LargeRequests:
         self._scheduler = scheduler
         self._waiting: deque[_Waiting] = deque()
         self._in_progress_microseconds = 0
-        self._next_turn: DeferredCall | None = None
+        self._next_turn: PostponedCall | None = None
 
     def answer(self, function: Callable[[Request], T | Deferred[T]], request: Request) -> Deferred[T]:
         """Call `function(request)` once the large requests ahead of it leave room, and return a Deferred of its result.

@@ -94,7 +94,7 @@ class History:
         self._limits = store_limits
 
     def __len__(self) -> int:
-        return len(self._events) - self._place_after(self.oldest_revision)
+        return len(self._events) - self._index_after(self.oldest_revision)
 
     @property
     def kept_revision(self) -> int:
@@ -131,14 +131,14 @@ class History:
 
         The newest of the removed changes stay available through `changes_after`, for watchers that have not received them yet.
         """
-        while self._place_after(revision) - self._first > _KEPT_EVENTS_COUNT:
+        while self._index_after(revision) - self._first > _KEPT_EVENTS_COUNT:
             self._drop_revision()
         self.oldest_revision = max(self.oldest_revision, revision)
         self.was_compacted = True
 
     def next_event(self, revision: int, key: bytes) -> Event | None:
         """Return the first event of a key after `revision`, which must not be below `oldest_revision`."""
-        events, place = self._events, self._place_after(revision)
+        events, place = self._events, self._index_after(revision)
         while place < len(events):
             end = place - place % BLOCK_EVENTS_COUNT + BLOCK_EVENTS_COUNT
             if place % BLOCK_EVENTS_COUNT or end > len(events):
@@ -161,7 +161,7 @@ class History:
         `revision` must not be below `oldest_revision`. The iterator stays valid while the history changes.
         """
         events, last, is_endless = self._events, len(self._events), end == TO_THE_LAST
-        places = range(self._place_after(revision), last, STEP_EVENTS_COUNT)
+        places = range(self._index_after(revision), last, STEP_EVENTS_COUNT)
         parts = (events[place : min(place + STEP_EVENTS_COUNT, last)] for place in places)
         # The range check is inlined to avoid a function call for each event, because thousands of client-side caches (mirrors)
         # may request this search at once.
@@ -177,15 +177,15 @@ class History:
 
     def events(self) -> list[Event]:
         """Return a list of all events, oldest first."""
-        return self._events[self._place_after(self.oldest_revision) :]
+        return self._events[self._index_after(self.oldest_revision) :]
 
-    def _place_after(self, revision: int) -> int:
+    def _index_after(self, revision: int) -> int:
         return bisect_right(self._events, revision, lo=self._first, key=_revision_of)
 
     def _after(self, revision: int) -> Iterator[Event]:
         for number in range(bisect_right(self._overflow, revision, key=_revision_of), len(self._overflow)):
             yield self._overflow[number]
-        for number in range(self._place_after(revision), len(self._events)):
+        for number in range(self._index_after(revision), len(self._events)):
             yield self._events[number]
 
     def _drop_revision(self) -> None:

@@ -61,7 +61,7 @@ class Session:
         self.answers_bytes = 0
 
 
-class _Share:
+class _UserUsage:
     """The sessions of one user, least recently used first, and the total size of their stored results.
 
     `unused` contains the ids of the sessions that have had no write yet, oldest first. It is used as an ordered set.
@@ -80,7 +80,7 @@ class Sessions:
 
     def __init__(self, store_limits: StoreLimits = DEFAULTS) -> None:
         self._sessions: dict[int, Session] = {}
-        self._shares: dict[str, _Share] = {}
+        self._shares: dict[str, _UserUsage] = {}
         self._unused: dict[int, None] = {}
         self._size_bytes = 0
         self._age = 0
@@ -163,7 +163,7 @@ class Sessions:
     def restore(self, client: int, floor: int, owner: str = "") -> None:
         """Add a session from a snapshot."""
         session = self._sessions[client] = Session(floor, owner, self._age)
-        share = self._shares.setdefault(owner, _Share())
+        share = self._shares.setdefault(owner, _UserUsage())
         share.sessions[client] = session
         if not floor:
             self._unused[client] = share.unused[client] = None
@@ -175,7 +175,7 @@ class Sessions:
         session = self._sessions[client]
         if client in self._unused:
             del self._unused[client], self._shares[session.owner].unused[client]
-        self._own_answers(session)[serial] = StoredResult(digest, result, size_bytes)
+        self._writable_answers(session)[serial] = StoredResult(digest, result, size_bytes)
         self._add_size(session, size_bytes)
 
     # --- expiration ------------------------------------------------------------------------------
@@ -185,7 +185,7 @@ class Sessions:
             del sessions[client]
             sessions[client] = session
 
-    def _own_answers(self, session: Session) -> dict[int, StoredResult]:
+    def _writable_answers(self, session: Session) -> dict[int, StoredResult]:
         """Return the session's results for modification. Copy them first if a snapshot may share them."""
         if session.age != self._age:
             session.answers, session.age = session.answers.copy(), self._age
@@ -199,7 +199,7 @@ class Sessions:
 
     def _expire(self, session: Session, serial: int) -> None:
         session.floor = max(session.floor, serial)
-        self._add_size(session, -self._own_answers(session).pop(serial).size_bytes)
+        self._add_size(session, -self._writable_answers(session).pop(serial).size_bytes)
 
     def _session_to_close(self, newest: int) -> int:
         """Return the id of the session to evict when there are too many sessions.

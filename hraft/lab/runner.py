@@ -224,7 +224,7 @@ class LabRunner(StepRunner[LabCluster]):
 
     # --- the description -------------------------------------------------------------------------
 
-    def _hand_in(self, envelope: Envelope) -> None:
+    def _deliver_and_describe(self, envelope: Envelope) -> None:
         if self._is_separated(envelope):
             self.told.append(f"{self._text_of(envelope)} is lost in the partition")
         elif not self.cluster.servers[envelope.to].is_up:
@@ -232,7 +232,7 @@ class LabRunner(StepRunner[LabCluster]):
         else:
             self.cluster.deliver(envelope)
 
-    def _tell(self, name: str) -> None:
+    def _describe_node(self, name: str) -> None:
         server = self.cluster.servers[name]
         state = server.state
         if server.is_up:

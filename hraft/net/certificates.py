@@ -47,7 +47,7 @@ _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 EXTENSION_ERRORS: Final = (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 
 
-def read_ordinary(path: str, most_bytes: int) -> tuple[bytes, os.stat_result]:
+def read_regular_file(path: str, most_bytes: int) -> tuple[bytes, os.stat_result]:
     """Read a regular file. Return its data and `os.stat` result. Raises OSError.
 
     Returns up to `most_bytes` + 1 bytes, so that the caller can detect a file that is too long. Other kinds of files are errors:
@@ -63,7 +63,7 @@ def read_ordinary(path: str, most_bytes: int) -> tuple[bytes, os.stat_result]:
         return file.read(most_bytes + 1), found
 
 
-def is_anothers(owner: int) -> bool:
+def is_owned_by_other_user(owner: int) -> bool:
     """Return whether the uid `owner` is neither root nor this process's user. Such an owner could change the file at any time."""
     return owner not in (0, user_id())
 
@@ -90,7 +90,7 @@ def read_secret(where: str, path: str) -> bytes:
     Raises CertificateUnusable. Its message never contains the secret. `where` is the option and the path, for that message.
     """
     try:
-        data, found = read_ordinary(path, _SECRET_BYTES_AT_MOST)
+        data, found = read_regular_file(path, _SECRET_BYTES_AT_MOST)
     except OSError as error:
         raise CertificateUnusable(unreadable(path, where.partition(" ")[0], error)) from error
     if reason := exposure(permissions_of(found)):
@@ -366,7 +366,7 @@ def _objections_to_encoding(secret: bytes) -> Iterator[str]:
 
 def _found(where: str, path: str, search: Callable[[bytes], _T]) -> _T:
     try:
-        return search(read_ordinary(path, PEM_FILE_BYTES)[0])
+        return search(read_regular_file(path, PEM_FILE_BYTES)[0])
     except OSError as error:
         if "-----BEGIN" in path:
             raise CertificateUnusable(f"{where.partition(' ')[0]}: pass the name of a file, and not its contents") from error
@@ -439,7 +439,7 @@ def _objections_to_owner(path: str) -> Iterator[str]:
     found = os.stat(path)
     if reason := exposure(permissions_of(found)):
         yield f"is no secret: {reason}"
-    if is_anothers(found.st_uid):
+    if is_owned_by_other_user(found.st_uid):
         yield f"belongs to another user ({found.st_uid}), who could replace the key; run chown on it"
 
 

@@ -24,7 +24,7 @@ from twisted.protocols.policies import ProtocolWrapper
 
 from hraft.errors import BadAddress, PortUnusable
 from hraft.net.addresses import Address, Endpoint
-from hraft.operating_system.network import TCP_NOTSENT_LOWAT, allow_restart, skip_reset_connections, socket_error_text
+from hraft.operating_system.network import TCP_NOTSENT_LOWAT, allow_address_reuse, skip_reset_connections, socket_error_text
 
 #: The listen backlog: how many connections the kernel queues while the reactor is too busy to accept them.
 BACKLOG_CONNECTIONS_COUNT = 4096
@@ -162,7 +162,7 @@ def _resolve(where: Address) -> list[tuple[int, Any]]:
 def _bound_socket(family: int, name: Any) -> socket.socket:
     made = socket.socket(family, socket.SOCK_STREAM)
     try:
-        allow_restart(made)
+        allow_address_reuse(made)
         if family == socket.AF_INET6:
             # Make the socket IPv6-only. By default, it depends on the system whether binding :: also takes the IPv4 port.
             made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
@@ -283,7 +283,7 @@ def limit_unsent(transport: Any) -> None:
             handle.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES)
 
 
-def lose_after(transport: Any, seconds: float) -> None:
+def set_dead_peer_timeout(transport: Any, seconds: float) -> None:
     """Make the kernel drop the connection if the other end acknowledges neither data nor TCP keep-alives for `seconds`.
 
     Connections that only send need this, because the other end may disappear without closing them. Systems other than Linux use

@@ -58,7 +58,7 @@ class Handshake(Protocol):
     objection: str
     is_host_verified: bool
 
-    def hands_shaken(self) -> None:
+    def handshake_done(self) -> None:
         """Record that the handshake is complete."""
 
 
@@ -77,7 +77,7 @@ def server_context(credentials: CertificateAndKey, protocols: Sequence[bytes] = 
     """
     context = _context(credentials)
     if credentials.authorities:
-        _verify(context, credentials.authorities, _is_nodes if is_for_nodes else _is_acceptable)
+        _verify(context, credentials.authorities, _verify_node if is_for_nodes else _is_acceptable)
     if protocols:
 
         def select(connection: SSL.Connection, offered: list[bytes]) -> Any:
@@ -93,7 +93,7 @@ def client_context(credentials: CertificateAndKey, is_for_nodes: bool = False) -
     With `is_for_nodes`, the server must present a node certificate.
     """
     context = _context(credentials)
-    _verify(context, credentials.authorities, _is_nodes if is_for_nodes else _is_acceptable)
+    _verify(context, credentials.authorities, _verify_node if is_for_nodes else _is_acceptable)
     if not credentials.authorities:
         context.set_default_verify_paths()
     return context
@@ -151,7 +151,7 @@ def _is_acceptable(connection: SSL.Connection, certificate: crypto.X509, error: 
     return True
 
 
-def _is_nodes(connection: SSL.Connection, certificate: crypto.X509, error: int, depth: int, is_good: int) -> bool:
+def _verify_node(connection: SSL.Connection, certificate: crypto.X509, error: int, depth: int, is_good: int) -> bool:
     """Verify one certificate of the chain like `_is_acceptable`, and require the leaf to be a node certificate."""
     if not _is_acceptable(connection, certificate, error, depth, is_good):
         return False
@@ -168,13 +168,13 @@ def _is_nodes(connection: SSL.Connection, certificate: crypto.X509, error: int, 
 def _progress(connection: SSL.Connection, where: int, _: int) -> None:
     if where & SSL.SSL_CB_HANDSHAKE_DONE:
         handshake: Handshake = connection.get_app_data()
-        handshake.hands_shaken()
+        handshake.handshake_done()
 
 
 # --- trial ------------------------------------------------------------------------------------------
 
 
-class _Trial:
+class _InMemoryHandshake:
     """The `Handshake` state for one end of the in-memory test connection in `objection_in_handshake`."""
 
     host: str | None = None
@@ -182,7 +182,7 @@ class _Trial:
     is_host_verified = False
     is_complete = False
 
-    def hands_shaken(self) -> None:
+    def handshake_done(self) -> None:
         self.is_complete = True
 
 
@@ -194,7 +194,7 @@ def objection_in_handshake(credentials: CertificateAndKey, usage: x509.ObjectIde
     The check performs a TLS handshake in memory, because OpenSSL only checks the purpose and the strength of a chain during a
     handshake.
     """
-    trial = _Trial()
+    trial = _InMemoryHandshake()
     try:
         presenting, verifying = _context(credentials), _context(credentials)
         _verify(verifying, credentials.authorities, _is_acceptable)
@@ -202,7 +202,7 @@ def objection_in_handshake(credentials: CertificateAndKey, usage: x509.ObjectIde
         assert store is not None
         store.set_time(at)
         presenter, verifier = SSL.Connection(presenting), SSL.Connection(verifying)
-        presenter.set_app_data(_Trial())
+        presenter.set_app_data(_InMemoryHandshake())
         verifier.set_app_data(trial)
         server, client = (presenter, verifier) if usage == SERVER else (verifier, presenter)
         server.set_accept_state()

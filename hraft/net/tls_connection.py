@@ -36,7 +36,7 @@ from zope.interface import implementer
 from hraft.errors import HandshakeFailed
 from hraft.net.certificates import is_ip
 from hraft.net.tls import explain_error
-from hraft.turn_share import TLS_TURN_SECONDS, TurnShare
+from hraft.time_budget import TLS_TURN_SECONDS, TimeBudget
 
 #: The time allowed from connecting to the end of the handshake, which needs two round trips and a few milliseconds of CPU time.
 TLS_HANDSHAKE_TIMEOUT_SECONDS = 10.0
@@ -65,17 +65,17 @@ class SecuredConnection(BufferingTLSTransport):
         self.objection = ""
         #: Whether the certificate matches `host`.
         self.is_host_verified = False
-        self._has_shaken = False
+        self._is_handshake_done = False
         #: Whether `_settle` has processed the end of the handshake. That work must not run inside OpenSSL's callback, so the
-        #: callback only sets `_has_shaken`.
+        #: callback only sets `_is_handshake_done`.
         self._is_settled = False
         self._is_first = True
-        self._is_foreign = False
+        self._is_not_tls = False
         self._is_paused = False
         self._timer: IDelayedCall | None = None
-        self._shaken: Deferred[None] | None = None
+        self._pending_handshake: Deferred[None] | None = None
 
-    def shaken(self) -> Deferred[None]:
+    def when_handshake_done(self) -> Deferred[None]:
         """Return a Deferred that fires after the handshake, or fails with HandshakeFailed. Cancelling it closes the connection.
 
         Must be called only once.
@@ -84,32 +84,32 @@ class SecuredConnection(BufferingTLSTransport):
             return succeed(None)
         if not self.connected:
             return fail(HandshakeFailed(self.objection or "the connection was lost"))
-        self._shaken = Deferred(self._cancelled)
-        return self._shaken
+        self._pending_handshake = Deferred(self._cancelled)
+        return self._pending_handshake
 
     def makeConnection(self, transport: Any) -> None:
         self._timer = self.factory.clock.callLater(TLS_HANDSHAKE_TIMEOUT_SECONDS, self._too_slow)
         super().makeConnection(transport)  # type: ignore[no-untyped-call]
         self._settle()
 
-    def hands_shaken(self) -> None:
+    def handshake_done(self) -> None:
         """Record that the handshake is complete. OpenSSL's callback calls this, and with TLS 1.3 it does so more than once."""
-        self._has_shaken = True
+        self._is_handshake_done = True
 
     def dataReceived(self, data: bytes) -> None:
         if self._is_first and self.host is None and data[:1] != _HANDSHAKE:
-            self._is_foreign = True
+            self._is_not_tls = True
             self.objection = "the received data is not TLS"
             if data[:1].isalpha():
                 self.transport.write(self.factory.answer_to_plain)
             self.transport.loseConnection()
         is_first, self._is_first = self._is_first, False
-        if self._is_foreign:
+        if self._is_not_tls:
             return
         if self._is_settled or self.host is not None:
             self.decrypt(data)
         else:
-            self.factory.shake_hands(self, data, is_first)
+            self.factory.continue_handshake(self, data, is_first)
 
     def decrypt(self, data: bytes) -> None:
         """Decrypt TLS records and pass the data to the wrapped protocol."""
@@ -117,7 +117,7 @@ class SecuredConnection(BufferingTLSTransport):
         self._settle()
 
     def _settle(self) -> None:
-        if self._is_settled or not self._has_shaken:
+        if self._is_settled or not self._is_handshake_done:
             return
         if self.host is not None and not self.is_host_verified:
             # A safety net: the verification callback normally rejects a wrong certificate during the handshake. This check covers
@@ -129,12 +129,12 @@ class SecuredConnection(BufferingTLSTransport):
         self._stop_timer()
         if self._is_paused:
             self.transport.pauseProducing()
-        shaken, self._shaken = self._shaken, None
+        shaken, self._pending_handshake = self._pending_handshake, None
         if shaken is not None:
             shaken.callback(None)
 
     def _cancelled(self, shaken: Deferred[None]) -> None:
-        self._shaken = None
+        self._pending_handshake = None
         self.abortConnection()
 
     def _too_slow(self) -> None:
@@ -200,7 +200,7 @@ class SecuredConnection(BufferingTLSTransport):
         # protocol, which refers back to this object and so forms a reference cycle.
         self._producer = None
         self._appSendBuffer = []
-        shaken, self._shaken = self._shaken, None
+        shaken, self._pending_handshake = self._pending_handshake, None
         if shaken is not None:
             reason_text = f"the connection was closed during the TLS handshake: {explain_error(reason.value)}"
             shaken.errback(HandshakeFailed(self.objection or reason_text))
@@ -211,7 +211,7 @@ def _ignore(enabled: bool) -> None:
 
 
 @implementer(IProtocolFactory)
-class _Inside:
+class _FactoryWithoutAlpn:
     """Wraps a factory so that Twisted does not see that it supports protocol negotiation (ALPN).
 
     For a factory with that support, Twisted 25.5 modifies the OpenSSL context for every connection, which newer versions of
@@ -270,18 +270,18 @@ class Secured(TLSMemoryBIOFactory):
         answer_to_plain: bytes = b"",
         is_busy: Callable[[], bool] = lambda: False,
     ) -> None:
-        super().__init__(_Creator(context, host), host is not None, _Inside(factory), clock)
+        super().__init__(_Creator(context, host), host is not None, _FactoryWithoutAlpn(factory), clock)
         self.clock = clock
         self.host = host
         self.answer_to_plain = answer_to_plain
         self._is_busy = is_busy
         #: New handshakes and handshakes in progress have separate time budgets, so that a handshake in progress never waits
         #: behind new ones. If its client timed out while waiting, the work already done would be wasted.
-        self._new, self._begun = TurnShare(clock, TLS_TURN_SECONDS / 2), TurnShare(clock, TLS_TURN_SECONDS / 2)
+        self._new, self._begun = TimeBudget(clock, TLS_TURN_SECONDS / 2), TimeBudget(clock, TLS_TURN_SECONDS / 2)
         #: The received data of the handshakes that are postponed to a later event loop iteration.
         self._waiting: dict[SecuredConnection, bytes] = {}
 
-    def shake_hands(self, connection: SecuredConnection, data: bytes, is_first: bool) -> None:
+    def continue_handshake(self, connection: SecuredConnection, data: bytes, is_first: bool) -> None:
         """Process handshake data now, or in a later event loop iteration if the time budget is used up.
 
         The budget is needed because each handshake takes about 1 ms, and all clients may connect at once. `is_first` means that
@@ -309,7 +309,7 @@ class Secured(TLSMemoryBIOFactory):
             connection.objection = "too many handshakes are waiting"
             connection.abortConnection()
         else:
-            self.shake_hands(connection, data, is_first)
+            self.continue_handshake(connection, data, is_first)
 
     def logPrefix(self) -> str:
         return f"{self.wrappedFactory.logPrefix()} (TLS)"
@@ -341,7 +341,7 @@ class SecuredEndpoint:
             connection: Any = await self._endpoint.connect(Secured(protocolFactory, self._context, self._clock, self._host))
             inner = connection.wrappedProtocol
             try:
-                await connection.shaken()
+                await connection.when_handshake_done()
             except CancelledError as error:  # Raise HandshakeFailed instead, which tells the caller that no request was sent.
                 raise HandshakeFailed("the TLS handshake was cancelled") from error
             return inner

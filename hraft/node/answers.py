@@ -13,18 +13,18 @@ from typing import TypeVar
 
 from twisted.internet.interfaces import IReactorTime
 
-from hraft.long_work import LongWork, Steps
-from hraft.turn_share import REQUESTS_TURN_SECONDS
+from hraft.cooperative_scheduler import CooperativeScheduler, Steps
+from hraft.time_budget import REQUESTS_TURN_SECONDS
 
 _T = TypeVar("_T")
 
 
-class Answers:
+class ResponseScheduler:
     """Completes a node's pending requests within a time budget per event loop iteration; the rest continue in later ones."""
 
     def __init__(self, clock: IReactorTime) -> None:
         self.clock = clock
-        self.work = LongWork(clock, REQUESTS_TURN_SECONDS)
+        self.work = CooperativeScheduler(clock, REQUESTS_TURN_SECONDS)
         self._unfinished: dict[Iterator[object], None] = {}
 
     def each(self, answer: Callable[[_T], object], requests: Iterable[_T]) -> None:
@@ -40,8 +40,8 @@ class Answers:
     def callLater(self, seconds: float, time_out: Callable[[], object]) -> _Timeout:
         """Call `time_out` after `seconds`, within the time budget of an event loop iteration.
 
-        This method lets an `Answers` object serve as the clock for `Deferred.addTimeout`. Thousands of requests may have the same
-        deadline, and the reactor's own timers would run all their timeouts at once.
+        This method lets an `ResponseScheduler` object serve as the clock for `Deferred.addTimeout`. Thousands of requests may
+        have the same deadline, and the reactor's own timers would run all their timeouts at once.
         """
         return _Timeout(self, seconds, time_out)
 
@@ -68,9 +68,9 @@ class Answers:
 
 
 class _Timeout:
-    """A timer whose callback is queued in `Answers` when it is due. It can be cancelled until the callback actually runs."""
+    """A timer whose callback is queued in `ResponseScheduler` when it is due. It can be cancelled until the callback runs."""
 
-    def __init__(self, answers: Answers, seconds: float, time_out: Callable[[], object]) -> None:
+    def __init__(self, answers: ResponseScheduler, seconds: float, time_out: Callable[[], object]) -> None:
         self._time_out: Callable[[], object] | None = time_out
         self._timer = answers.clock.callLater(seconds, answers._begin, map(_Timeout._fire, (self,)))
 

@@ -15,8 +15,8 @@ import sys
 from collections import deque
 from collections.abc import Sequence
 
+from hraft.cooperative_scheduler import CooperativeScheduler, Steps
 from hraft.errors import DiskFull, ProposalDropped, QuotaExceeded
-from hraft.long_work import LongWork, Steps
 from hraft.member_names import name_of
 from hraft.node.environment import Environment
 from hraft.node.health import ADVICE, DISK_FULL, QUOTA_EXCEEDED, Alarm, Alarms
@@ -24,7 +24,7 @@ from hraft.node.interface import Quota
 from hraft.node.state_machine import Applier
 from hraft.raft.node import RaftNode
 from hraft.raft.types import Entry, size_of
-from hraft.turn_share import APPLY_TURN_SECONDS
+from hraft.time_budget import APPLY_TURN_SECONDS
 
 #: An unresponsive voter does not count as having room, so it cannot make up for a full voter. A voter counts as unresponsive
 #: after this time, or after an election timeout if that is longer.
@@ -64,7 +64,7 @@ class Capacity:
         self._pending_bytes = 0
         #: True while a new leader is still measuring the unapplied entries of earlier terms, which `_pending_bytes` then lacks.
         self._is_counting = False
-        self._counting = LongWork(environment.clock, APPLY_TURN_SECONDS)
+        self._counting = CooperativeScheduler(environment.clock, APPLY_TURN_SECONDS)
         self._alarm_until_seconds = 0.0
         #: The last log index at startup. It becomes None once the log has been applied up to that index.
         self._replay_index: int | None = node.state.log.last_index

@@ -97,7 +97,7 @@ class StateHasher:
             self._status = PENDING
             if applied_index == index:
                 self._take()
-        applier.mark(index if self._status == PENDING and not self._is_taken else 0, self._take)
+        applier.call_after_applying(index if self._status == PENDING and not self._is_taken else 0, self._take)
 
     def _take(self) -> None:
         """Copy the state and start hashing the copy. Called when the requested entry is the last one applied."""
@@ -252,7 +252,7 @@ class CorruptionCheck:
     def _end(self, round_: _Round, now: float) -> None:
         assert self._interval_seconds is not None
         self._round = None
-        self._judge(round_)
+        self._compare_hashes(round_)
         alarm = self._alarms.get(STATE_DIFFERS)
         seconds = self._interval_seconds if alarm is None else self._soon_seconds(self._interval_seconds)
         self._due_seconds = now + seconds
@@ -265,7 +265,7 @@ class CorruptionCheck:
 
     # --- the verdict -----------------------------------------------------------------------------
 
-    def _judge(self, round_: _Round) -> None:
+    def _compare_hashes(self, round_: _Round) -> None:
         hashes = {member: answer for member, answer in round_.answers.items() if answer.status == DONE}
         self.compared_count += len(hashes) > 1
         suspects: list[str] = []

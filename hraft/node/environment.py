@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.node.events import EventLog
-from hraft.node.interface import Observer, Precautions, SnapshotPolicy, Timing
+from hraft.node.interface import BackgroundChecks, Observer, SnapshotPolicy, Timing
 from hraft.peers.interface import Transport
 from hraft.storage.storage import Storage
 
@@ -56,7 +56,7 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     ticked: Callable[[], None] = lambda: None
     timing: Timing = Timing()
     snapshot_policy: SnapshotPolicy = SnapshotPolicy()
-    precautions: Precautions = Precautions()
+    precautions: BackgroundChecks = BackgroundChecks()
     #: The highest feature level (version of the log's command format) that this node supports. The simulator lowers it to imitate
     #: nodes of earlier releases.
     feature_level: int = FEATURE_LEVEL

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from twisted.python.failure import Failure
 
-from hraft.errors import in_words
+from hraft.errors import format_error
 from hraft.node.environment import Environment
 
 FILE_CHECK_SECONDS = 1.0
@@ -44,4 +44,4 @@ class FileCheck:
 
     def _failed(self, failure: Failure) -> None:
         if not self._is_stopped:
-            self._environment.halt(in_words(failure.value))
+            self._environment.halt(format_error(failure.value))

@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from hraft.errors import ChangeRefused, HraftError, NotLeader, OutcomeUnknown, PeerUnreachable, ProposalDropped
 from hraft.member_names import name_of
-from hraft.node.answers import Answers
+from hraft.node.answers import ResponseScheduler
 from hraft.node.environment import Environment
 from hraft.node.proposals import Applied
 from hraft.node.results import ResultCodec
@@ -46,7 +46,7 @@ class Forwarder:
         applier: Applier,
         codec: ResultCodec,
         when_applied: Callable[[int], Deferred[int]],
-        answers: Answers,
+        answers: ResponseScheduler,
     ) -> None:
         self._answers = answers
         self._node = node

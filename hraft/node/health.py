@@ -167,7 +167,7 @@ class Check(msgspec.Struct, frozen=True):
     words: str = ""
 
 
-class Facts(msgspec.Struct, frozen=True):
+class ReadinessInputs(msgspec.Struct, frozen=True):
     """The state of a node that the readiness checks use."""
 
     status: NodeStatus
@@ -189,7 +189,7 @@ def liveness(has_failed: bool, closed_reason: str) -> tuple[Check, ...]:
     return (Check("ping", True), Check("disk", not has_failed, closed_reason if has_failed else "has not failed"))
 
 
-def readiness(facts: Facts) -> tuple[Check, ...]:
+def readiness(facts: ReadinessInputs) -> tuple[Check, ...]:
     """Return the readiness checks: whether clients should use this node."""
     return (
         Check("running", not facts.closed_reason, facts.closed_reason),
@@ -208,7 +208,7 @@ def _member(status: NodeStatus) -> Check:
     return Check("member", True, "voter" if status.node_id in status.configuration.voters else "learner")
 
 
-def _quorum(facts: Facts) -> Check:
+def _quorum(facts: ReadinessInputs) -> Check:
     """Check that the cluster has a quorum.
 
     A leader counts the voters that have responded recently. A follower only checks its contact with the leader, because a leader
@@ -231,7 +231,7 @@ def _quorum(facts: Facts) -> Check:
     return Check("quorum", 2 * len(heard) > len(voters), words)
 
 
-def _applied(facts: Facts) -> Check:
+def _applied(facts: ReadinessInputs) -> Check:
     status = facts.status
     lag_count = status.commit_index - status.applied_index
     if lag_count > limits.READY_LAG_ENTRIES_COUNT:
@@ -243,7 +243,7 @@ def _applied(facts: Facts) -> Check:
     return Check("applied", True, f"entry {status.applied_index}")
 
 
-def _disk(facts: Facts) -> Check:
+def _disk(facts: ReadinessInputs) -> Check:
     if facts.has_failed:
         return Check("disk", False, facts.closed_reason)
     full = facts.alarms.get(DISK_FULL)
@@ -251,7 +251,7 @@ def _disk(facts: Facts) -> Check:
     return Check("disk", full is None, "writable" if full is None else full.detail.partition(": ")[0])
 
 
-def _state(facts: Facts) -> Check:
+def _state(facts: ReadinessInputs) -> Check:
     """Check the result of the state hash comparison. The check fails only if this node's state differs from the majority's."""
     differs = facts.alarms.get(STATE_DIFFERS)
     is_suspect = differs is not None and facts.status.node_id in differs.members

@@ -121,7 +121,7 @@ class Quota(msgspec.Struct, frozen=True):
     when_replayed: Callable[[int], None] = lambda size_bytes: None
 
 
-class Precautions(msgspec.Struct, frozen=True):
+class BackgroundChecks(msgspec.Struct, frozen=True):
     """The settings of a node's background checks. All checks are off by default."""
 
     #: How often the members compare the hashes of their states.

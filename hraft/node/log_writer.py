@@ -10,7 +10,7 @@ from collections.abc import Callable
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
-from hraft.errors import StorageFull, in_words
+from hraft.errors import StorageFull, format_error
 from hraft.metrics import COUNT_BOUNDS, Histogram
 from hraft.node.environment import Environment
 from hraft.node.events import EventLog
@@ -106,7 +106,7 @@ class LogWriter:
 
     def _failed(self, failure: Failure) -> None:
         if not failure.check(StorageFull):
-            self._environment.halt(f"a save failed: {in_words(failure.value)}")
+            self._environment.halt(f"a save failed: {format_error(failure.value)}")
             return
         self._lacks_descriptors = isinstance(failure.value, OutOfDescriptors)
         if self._lacks_descriptors:

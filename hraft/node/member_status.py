@@ -55,7 +55,7 @@ class _Report(msgspec.Struct, frozen=True):
     detail: str
 
 
-class _Document(msgspec.Struct, frozen=True):
+class _StatusResponse(msgspec.Struct, frozen=True):
     """The leader's response to a follower's status request.
 
     `alarms` is keyed by member, then by alarm kind. `full_disks` maps each member with a full disk to the reason; it is the only
@@ -67,7 +67,7 @@ class _Document(msgspec.Struct, frozen=True):
     alarms: dict[str, dict[str, _Report]] = {}
 
 
-_documents = msgspec.json.Decoder(_Document)
+_documents = msgspec.json.Decoder(_StatusResponse)
 _report_decoder = msgspec.json.Decoder(dict[str, _Report])
 
 
@@ -147,7 +147,7 @@ class StatusExchange:
         # members whose `match_index` is unknown.
         if not configuration.feature_level:
             members = {member: status for member, status in members.items() if status.match_index is not None}
-        return ClusterView(msgspec.json.encode(_Document(members, full, alarms)))
+        return ClusterView(msgspec.json.encode(_StatusResponse(members, full, alarms)))
 
     def tick(self) -> None:
         """Exchange alarms with the leader while there are any, and discard expired reports of other members.

@@ -99,10 +99,10 @@ class JoinRequests:
         if role is not None:
             return succeed(JoinOutcome(role))
         if len(self.pending) + self._dialling_count >= limits.MEMBERS_COUNT:
-            return fail(_not_now(f"{limits.MEMBERS_COUNT} nodes are already joining; try again later"))
+            return fail(_temporary_refusal(f"{limits.MEMBERS_COUNT} nodes are already joining; try again later"))
         if node_id == node.state.node_id:
             return self._move_leader(joiner)
-        namesake = self._namesake(node_id)
+        namesake = self._member_with_same_name(node_id)
         if namesake is not None:
             return self._refuse(namesake).addErrback(_interrupted)
         self._dialling_count += 1
@@ -118,7 +118,7 @@ class JoinRequests:
         leads = self._node.role is Role.LEADER
         for joiner in self.pending[:]:
             if not leads:
-                joiner.fail(_not_now("the leader changed while the node was joining; it is safe to repeat the join"))
+                joiner.fail(_temporary_refusal("the leader changed while the node was joining; it is safe to repeat the join"))
             elif (role := self._role_of(joiner)) is not None:
                 joiner.answer(role)
         self.pending = [joiner for joiner in self.pending if not joiner.deferred.called]
@@ -136,7 +136,7 @@ class JoinRequests:
     def fail_all(self, reason: str) -> None:
         joiners, self.pending = self.pending, []
         for joiner in joiners:
-            joiner.fail(_not_now(reason))
+            joiner.fail(_temporary_refusal(reason))
 
     # --- one joiner ------------------------------------------------------------------------------
 
@@ -155,12 +155,12 @@ class JoinRequests:
         if node_id in self._node.wiped_peers:
             # A delayed response from the node can look like a lost log until its next response arrives, so the refusal is
             # temporary.
-            raise _not_now(
+            raise _temporary_refusal(
                 f"the log of {node_id!r} ends before entries that it had acknowledged; if this persists, its disk has lost data: "
                 f"{_replacement(node_id)}"
             )
 
-    def _namesake(self, node_id: str) -> str | None:
+    def _member_with_same_name(self, node_id: str) -> str | None:
         """Return the id of another member with the same name, or None."""
         return find_id(name_of(node_id), (member for member in self._node.configuration.members if member != node_id))
 
@@ -211,7 +211,9 @@ class JoinRequests:
             place = f"{joiner.node_id!r} is the leader of this cluster, at {self._own_address}"
             return fail(ChangeRefused(f"{place}; start the new node with another --id"))
         if len(self._node.configuration.voters) > 1:
-            return fail(_not_now(f"{joiner.node_id!r} leads, so it cannot check its own address; transfer leadership first"))
+            return fail(
+                _temporary_refusal(f"{joiner.node_id!r} leads, so it cannot check its own address; transfer leadership first")
+            )
         return self._admit(joiner)
 
     def _dial_back(self, node_id: str, address: str, empty_log: bool | None) -> Deferred[Any]:
@@ -272,7 +274,7 @@ class JoinRequests:
         """Append the entry that adds the node as a learner. If that is refused temporarily, the next tick retries it."""
         joiner.refused = None
         try:
-            if self._namesake(joiner.node_id) is not None:
+            if self._member_with_same_name(joiner.node_id) is not None:
                 raise ChangeRefused(
                     f"another node has just joined as {name_of(joiner.node_id)!r}; start this one with another --id"
                 )
@@ -294,7 +296,9 @@ class JoinRequests:
             joiner.answer("learner")
         else:
             within = f"within {limits.JOIN_TIMEOUT_SECONDS:g} s"
-            joiner.fail(_not_now(f"the change was not committed {within}; it may still be, and it is safe to join again"))
+            joiner.fail(
+                _temporary_refusal(f"the change was not committed {within}; it may still be, and it is safe to join again")
+            )
 
 
 def _replacement(node_id: str) -> str:
@@ -302,7 +306,7 @@ def _replacement(node_id: str) -> str:
     return f"run `hraft members replace {name_of(node_id)}`, and start the node again with an empty data directory"
 
 
-def _not_now(reason: str) -> ChangeRefused:
+def _temporary_refusal(reason: str) -> ChangeRefused:
     return ChangeRefused(reason, temporary=True)
 
 
@@ -312,7 +316,7 @@ def _interrupted(failure: Failure) -> NoReturn:
     The transport cancels the check when it stops. The join cannot proceed, because it is unknown which node has the address.
     """
     failure.trap(CancelledError)
-    raise _not_now("the leader stopped before it had checked the address; it is safe to repeat the join")
+    raise _temporary_refusal("the leader stopped before it had checked the address; it is safe to repeat the join")
 
 
 def _check(node_id: str, address: str) -> None:
@@ -384,7 +388,7 @@ class MembershipChanges:
         if not self._is_removed(node_id):
             return self._node.remove(node_id)
         if not self._node.is_configuration_committed:
-            raise _not_now(f"the removal of {node_id!r} is not committed yet")
+            raise _temporary_refusal(f"the removal of {node_id!r} is not committed yet")
         return None
 
     def _is_removed(self, node_id: str) -> bool:
@@ -415,7 +419,7 @@ class MembershipChanges:
     def _check_lost(self, node_id: str) -> None:
         """Raise ChangeRefused if the member still responds, unless it has lost entries that it had acknowledged."""
         if node_id == self._node.state.node_id or (self._responds(node_id) and node_id not in self._node.wiped_peers):
-            raise _not_now(f"{name_of(node_id)!r} responds and has its data; to replace it anyway, stop it first")
+            raise _temporary_refusal(f"{name_of(node_id)!r} responds and has its data; to replace it anyway, stop it first")
 
     async def _transfer_away(self) -> None:
         """Try to transfer leadership to another voter, because this leader is about to be removed.
@@ -459,7 +463,7 @@ class MembershipChanges:
         A transfer to an unresponsive voter is refused, because writes are blocked for as long as a transfer lasts.
         """
         if node_id in self._node.configuration.voters and self._responds(node_id) is False:
-            raise _not_now(f"{name_of(node_id)!r} does not respond, so it cannot take over")
+            raise _temporary_refusal(f"{name_of(node_id)!r} does not respond, so it cannot take over")
         self._node.transfer(node_id or None)
 
     async def _retry(self, begin: Callable[[], _T]) -> _T:

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 
 from hraft import limits
 from hraft.errors import OutcomeUnknown, ProposalDropped
-from hraft.node.answers import Answers
+from hraft.node.answers import ResponseScheduler
 from hraft.raft.types import EntryId
 
 
@@ -40,7 +40,7 @@ class _Proposal(msgspec.Struct, frozen=True):
 class Proposals:
     """The pending proposals of this node."""
 
-    def __init__(self, answers: Answers, timeout_seconds: float = limits.PROPOSE_TIMEOUT_SECONDS) -> None:
+    def __init__(self, answers: ResponseScheduler, timeout_seconds: float = limits.PROPOSE_TIMEOUT_SECONDS) -> None:
         self._answers = answers
         self._timeout_seconds = timeout_seconds
         self.pending: deque[_Proposal] = deque()

@@ -17,7 +17,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from hraft import limits
 from hraft.errors import ReadFailed
-from hraft.node.answers import Answers
+from hraft.node.answers import ResponseScheduler
 from hraft.node.interface import Timing
 from hraft.node.state_machine import Applier
 from hraft.peers.interface import ReadIndex
@@ -46,7 +46,7 @@ class PendingReads:
 
     def __init__(
         self,
-        answers: Answers,
+        answers: ResponseScheduler,
         timeout_seconds: float = limits.READ_TIMEOUT_SECONDS,
         count_limit: int = WAITING_READS_COUNT,
     ) -> None:
@@ -154,8 +154,8 @@ class PendingReads:
 
     def expire(self, now: float) -> None:
         """Fail the reads whose deadline has passed."""
-        # Expire nothing while `Answers` has a backlog. Overdue reads may already be confirmed, and only be queued for their
-        # answer.
+        # Expire nothing while `ResponseScheduler` has a backlog. Overdue reads may already be confirmed, and only be queued for
+        # their answer.
         if self._answers.work.jobs_count:
             return
         expired = []

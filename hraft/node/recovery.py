@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from twisted.python.failure import Failure
 
-from hraft.errors import StorageFull, in_words
+from hraft.errors import StorageFull, format_error
 from hraft.node.environment import Environment
 from hraft.node.reads import Staleness
 from hraft.node.state_machine import Applier
@@ -77,7 +77,7 @@ class CatchUp:
     def _not_noted(self, failure: Failure) -> None:
         self._is_writing = False
         if not self._is_stopped and not failure.check(StorageFull):
-            self._environment.halt(f"storing the last committed index failed: {in_words(failure.value)}")
+            self._environment.halt(f"storing the last committed index failed: {format_error(failure.value)}")
 
     def stop(self) -> None:
         """Stop storing the commit index."""

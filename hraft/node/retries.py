@@ -25,7 +25,7 @@ from hraft.errors import (
     QuotaExceeded,
     ReadFailed,
 )
-from hraft.node.answers import Answers
+from hraft.node.answers import ResponseScheduler
 from hraft.node.environment import Conditions, Environment
 from hraft.node.state_machine import Applier
 from hraft.raft.node import RaftNode
@@ -42,7 +42,7 @@ _FINAL: Final = (DiskFull, QuotaExceeded, NodeRemoved)
 _T = TypeVar("_T")
 
 
-class Contact:
+class LeaderReachability:
     """Reports whether this node can currently reach the leader, or enough voters to elect one."""
 
     def __init__(self, environment: Environment, node: RaftNode) -> None:
@@ -74,7 +74,9 @@ class Retries:
     requests only briefly, for example during a leadership transfer.
     """
 
-    def __init__(self, environment: Environment, conditions: Conditions, contact: Contact, answers: Answers) -> None:
+    def __init__(
+        self, environment: Environment, conditions: Conditions, contact: LeaderReachability, answers: ResponseScheduler
+    ) -> None:
         self._answers = answers
         self._clock = environment.clock
         self._conditions = conditions
@@ -110,7 +112,7 @@ class Retries:
             if seconds_left <= 0 or self._conditions.is_stopped() or not self._contact.may_find_leader():
                 raise error
             try:
-                return await limited(attempt(), seconds_left, self._timeouts, late)
+                return await fail_on_timeout(attempt(), seconds_left, self._timeouts, late)
             except _FINAL:
                 raise
             except _NOT_EXECUTED as repeated:
@@ -136,7 +138,7 @@ def _go_on(request: Deferred[None]) -> None:
         request.callback(None)
 
 
-def limited(attempt: Deferred[_T], seconds: float, clock: IReactorTime, late: type[HraftError]) -> Deferred[_T]:
+def fail_on_timeout(attempt: Deferred[_T], seconds: float, clock: IReactorTime, late: type[HraftError]) -> Deferred[_T]:
     """Make `attempt` fail with the exception class `late` after `seconds`. A request that times out may still be executed."""
 
     def timed_out(_: object, seconds: float) -> NoReturn:
@@ -175,8 +177,8 @@ class LostCommands:
         node: RaftNode,
         applier: Applier,
         conditions: Conditions,
-        contact: Contact,
-        answers: Answers,
+        contact: LeaderReachability,
+        answers: ResponseScheduler,
     ) -> None:
         self._answers = answers
         self._clock = environment.clock

@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.python.failure import Failure
 
-from hraft.errors import LogCorrupted, StorageFull, in_words
+from hraft.errors import LogCorrupted, StorageFull, format_error
 from hraft.node.environment import Environment
 from hraft.node.events import EventLog
 from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES, ChunkEnvelope, SnapshotChunk, SnapshotChunkResponse
@@ -22,7 +22,7 @@ SNAPSHOT_RESEND_SECONDS = 0.5
 SNAPSHOT_TRANSFER_TIMEOUT_SECONDS = 30.0
 
 
-class _Sending:
+class _OutgoingTransfer:
     """The leader's state for the transfer of a snapshot to one follower."""
 
     def __init__(self, peer: str, term: int, now: float) -> None:
@@ -67,7 +67,7 @@ class SnapshotSender:
         self._wake = wake
         self._events = events
         self._chunk_bytes = min(environment.snapshot_policy.chunk_bytes, SNAPSHOT_CHUNK_BYTES)
-        self._sendings: dict[str, _Sending] = {}
+        self._sendings: dict[str, _OutgoingTransfer] = {}
 
     def __len__(self) -> int:
         return len(self._sendings)
@@ -82,7 +82,7 @@ class SnapshotSender:
             return
         if old is not None:
             self._end(old)
-        sending = _Sending(peer, term, self._clock.seconds())
+        sending = _OutgoingTransfer(peer, term, self._clock.seconds())
         self._sendings[peer] = sending
         opening = self._run_in_background(self._storage.open_snapshot)
         opening.addCallbacks(self._opened, self._unreadable, callbackArgs=(sending,), errbackArgs=(sending,))
@@ -117,7 +117,7 @@ class SnapshotSender:
 
     # --- one transfer ----------------------------------------------------------------------------
 
-    def _look_at(self, sending: _Sending) -> None:
+    def _look_at(self, sending: _OutgoingTransfer) -> None:
         now, node = self._clock.seconds(), self._node
         if node.role is not Role.LEADER or node.current_term != sending.term or not node.configuration.is_member(sending.peer):
             self._end(sending)
@@ -130,12 +130,12 @@ class SnapshotSender:
             self._fail(sending, f"no progress for {SNAPSHOT_TRANSFER_TIMEOUT_SECONDS:g} s")
         elif sending.is_delivered and self._has_installed(sending):
             self._end(sending)
-        elif self._transport.is_carrying_chunk(sending.peer):
+        elif self._transport.is_chunk_in_flight(sending.peer):
             sending.waits_from = now
         elif sending.chunk is not None and not sending.is_reading and now - sending.waits_from >= SNAPSHOT_RESEND_SECONDS:
             self._send(sending, sending.chunk)
 
-    def _has_installed(self, sending: _Sending) -> bool:
+    def _has_installed(self, sending: _OutgoingTransfer) -> bool:
         """Return whether the follower has confirmed the snapshot's last entry."""
         assert sending.chunk is not None
         snapshot = sending.chunk.snapshot
@@ -144,14 +144,14 @@ class SnapshotSender:
             self._events.snapshot_sent(snapshot, sending.peer)
         return has_installed
 
-    def _opened(self, reader: SnapshotFile, sending: _Sending) -> None:
+    def _opened(self, reader: SnapshotFile, sending: _OutgoingTransfer) -> None:
         if sending.is_over:
             self._run_in_background(reader.close)
             return
         sending.reader = reader
         self._read(sending, 0)
 
-    def _read(self, sending: _Sending, offset: int) -> None:
+    def _read(self, sending: _OutgoingTransfer, offset: int) -> None:
         reader = sending.reader
         assert reader is not None
         sending.is_reading = True
@@ -159,28 +159,28 @@ class SnapshotSender:
         reading.addCallback(self._have_read, sending, offset)
         reading.addErrback(self._unreadable, sending)
 
-    def _have_read(self, data: bytes, sending: _Sending, offset: int) -> None:
+    def _have_read(self, data: bytes, sending: _OutgoingTransfer, offset: int) -> None:
         if sending.is_over:
             return
         assert sending.reader is not None
         sending.is_reading = False
         self._send(sending, SnapshotChunk(sending.term, sending.reader.snapshot, offset, sending.reader.size_bytes, data))
 
-    def _send(self, sending: _Sending, chunk: SnapshotChunk) -> None:
+    def _send(self, sending: _OutgoingTransfer, chunk: SnapshotChunk) -> None:
         sending.chunk = chunk
         sending.waits_from = self._clock.seconds()
         self._transport.send_chunk(ChunkEnvelope(self._node_id, sending.peer, chunk))
 
-    def _unreadable(self, failure: Failure, sending: _Sending) -> None:
+    def _unreadable(self, failure: Failure, sending: _OutgoingTransfer) -> None:
         if not sending.is_over:
             self._fail(sending, f"the snapshot cannot be read: {failure.value!r}")
 
-    def _fail(self, sending: _Sending, reason: str) -> None:
+    def _fail(self, sending: _OutgoingTransfer, reason: str) -> None:
         self._events.snapshot_not_sent(sending.peer, reason)
         sending.failed_reason = reason
         sending.waits_from = self._clock.seconds()
 
-    def _end(self, sending: _Sending) -> None:
+    def _end(self, sending: _OutgoingTransfer) -> None:
         sending.is_over = True
         if self._sendings.get(sending.peer) is sending:
             del self._sendings[sending.peer]
@@ -188,7 +188,7 @@ class SnapshotSender:
             self._run_in_background(sending.reader.close)
 
 
-class _Receiving:
+class _IncomingTransfer:
     """A follower's state for the snapshot that it is receiving from a leader."""
 
     def __init__(self, sender: str, chunk: SnapshotChunk, now: float) -> None:
@@ -234,7 +234,7 @@ class SnapshotReceiver:
         self._receive_messages = receive_messages
         self._halt = environment.halt
         self._events = events
-        self._receiving: _Receiving | None = None
+        self._receiving: _IncomingTransfer | None = None
 
     @property
     def is_idle(self) -> bool:
@@ -248,7 +248,7 @@ class SnapshotReceiver:
         if chunk.term == node.current_term and node.leader_id not in (None, sender):
             return  # The sender is not the leader of this term.
         if chunk.snapshot.index <= node.commit_index:
-            self._has_all(sender, chunk)
+            self._skip_committed_snapshot(sender, chunk)
             return
         if self._node.is_installing_snapshot:
             # Ignore the chunk while the previous snapshot is being installed; the leader will resend it. The installation uses
@@ -289,19 +289,19 @@ class SnapshotReceiver:
     def _begin(self, sender: str, chunk: SnapshotChunk) -> None:
         if self._receiving is not None:
             self._end(self._receiving)
-        receiving = self._receiving = _Receiving(sender, chunk, self._clock.seconds())
+        receiving = self._receiving = _IncomingTransfer(sender, chunk, self._clock.seconds())
         beginning = self._run_in_background(self._storage.receive_snapshot, chunk.snapshot)
         beginning.addCallback(self._begun, receiving, chunk.data)
         beginning.addErrback(self._failed, receiving)
 
-    def _begun(self, writer: ReceivedSnapshot, receiving: _Receiving, data: bytes) -> None:
+    def _begun(self, writer: ReceivedSnapshot, receiving: _IncomingTransfer, data: bytes) -> None:
         receiving.writer = writer
         if receiving.is_over:
             self._run_in_background(writer.abort)
             return
         self._append(receiving, data)
 
-    def _append(self, receiving: _Receiving, data: bytes) -> None:
+    def _append(self, receiving: _IncomingTransfer, data: bytes) -> None:
         assert receiving.writer is not None
         receiving.is_busy = True
         next_offset = receiving.next_offset + len(data)
@@ -310,7 +310,7 @@ class SnapshotReceiver:
         writing.addCallback(self._appended, receiving, next_offset)
         writing.addErrback(self._failed, receiving)
 
-    def _appended(self, snapshot: Snapshot | None, receiving: _Receiving, next_offset: int) -> None:
+    def _appended(self, snapshot: Snapshot | None, receiving: _IncomingTransfer, next_offset: int) -> None:
         if receiving.is_over:
             return
         receiving.is_busy = False
@@ -321,14 +321,14 @@ class SnapshotReceiver:
         if snapshot is not None:
             self._complete(receiving)  # This call comes last, because it writes to disk, and a disk failure may halt this node.
 
-    def _complete(self, receiving: _Receiving) -> None:
+    def _complete(self, receiving: _IncomingTransfer) -> None:
         self._receiving = None
         receiving.is_over = True
         self._events.snapshot_received(receiving.snapshot, receiving.sender)
         message = InstallSnapshot(receiving.term, receiving.snapshot)
         self._receive_messages((Envelope(receiving.sender, self._node_id, message),))
 
-    def _has_all(self, sender: str, chunk: SnapshotChunk) -> None:
+    def _skip_committed_snapshot(self, sender: str, chunk: SnapshotChunk) -> None:
         """Skip the transfer of a snapshot whose entries are already committed on this node.
 
         The response acknowledges the whole file. The Raft core then reports to the leader which entries this node has persisted.
@@ -336,12 +336,12 @@ class SnapshotReceiver:
         self._answer(sender, chunk.term, chunk.snapshot, chunk.total_bytes)
         self._receive_messages((Envelope(sender, self._node_id, InstallSnapshot(chunk.term, chunk.snapshot)),))
 
-    def _failed(self, failure: Failure, receiving: _Receiving) -> Any:
+    def _failed(self, failure: Failure, receiving: _IncomingTransfer) -> Any:
         if receiving.is_over:
             return
         self._end(receiving)
         if not failure.check(StorageFull, LogCorrupted):
-            self._halt(f"writing a received snapshot failed: {in_words(failure.value)}")
+            self._halt(f"writing a received snapshot failed: {format_error(failure.value)}")
             return
         self._events.snapshot_not_received(receiving.sender, str(failure.value))
         self._answer(receiving.sender, receiving.term, receiving.snapshot, 0, refused=str(failure.value))
@@ -350,7 +350,7 @@ class SnapshotReceiver:
         response = SnapshotChunkResponse(term, snapshot.index, next_offset, refused)
         self._transport.send_chunk(ChunkEnvelope(self._node_id, to, response))
 
-    def _end(self, receiving: _Receiving) -> None:
+    def _end(self, receiving: _IncomingTransfer) -> None:
         receiving.is_over = True
         if self._receiving is receiving:
             self._receiving = None

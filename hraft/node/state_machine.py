@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
-from hraft.errors import FormatUnknown, StorageFull, in_words
+from hraft.errors import FormatUnknown, StorageFull, format_error
 from hraft.metrics import Histogram
 from hraft.node.environment import Environment, RunInThread
 from hraft.node.events import EventLog
@@ -23,7 +23,7 @@ from hraft.node.proposals import Proposals
 from hraft.node.results import OwnResults
 from hraft.raft.node import RaftNode
 from hraft.raft.types import Configuration, Entry, EntryId, EntryKind, Snapshot
-from hraft.turn_share import APPLY_TURN_SECONDS
+from hraft.time_budget import APPLY_TURN_SECONDS
 
 #: A node does not campaign for leadership while more than this many committed entries remain unapplied after an event loop
 #: iteration.
@@ -66,7 +66,7 @@ class Applier:
         #: Whether enough has been applied since the last snapshot to take a new one.
         self.is_snapshot_due = False
         self._snapshot_state_bytes = 0
-        #: `_at_mark` is called right after the entry with this index is applied; 0 means never. See `mark`.
+        #: `_at_mark` is called right after the entry with this index is applied; 0 means never. See `call_after_applying`.
         self._marked_index = 0
         self._at_mark: Callable[[], None] = _do_nothing
         #: Committed entries that are not yet applied.
@@ -88,7 +88,7 @@ class Applier:
         """Whether this node could not serve clients soon, because it must first load a snapshot or apply a backlog of entries."""
         return self._restore is not None or len(self.queue) > BACKLOG_ENTRIES_COUNT
 
-    def mark(self, index: int, reached: Callable[[], None]) -> None:
+    def call_after_applying(self, index: int, reached: Callable[[], None]) -> None:
         """Arrange for `reached()` to be called right after the entry at `index` is applied, before the next entry.
 
         Only one such callback exists at a time: each call replaces the previous one, and an `index` of 0 removes it.
@@ -323,7 +323,7 @@ class Compaction:
         if self._is_stopped:
             return
         if not failure.check(StorageFull):
-            self._environment.halt(f"taking a snapshot failed: {in_words(failure.value)}")
+            self._environment.halt(f"taking a snapshot failed: {format_error(failure.value)}")
             return
         self._not_before = self._clock.seconds() + SNAPSHOT_RETRY_SECONDS
         self._applier.is_snapshot_due = True

@@ -44,7 +44,7 @@ def socket_error_text(error: OSError | int) -> str:
     return os.strerror(number)
 
 
-def allow_restart(listener: socket.socket) -> None:
+def allow_address_reuse(listener: socket.socket) -> None:
     """Set SO_REUSEADDR, so that `listener` can bind to a port that still has connections of an earlier process.
 
     Do nothing on Windows, which always allows such a bind. There, SO_REUSEADDR would let the socket take over a port on which

@@ -59,7 +59,7 @@ if sys.platform == "win32":
     def open_files_limit() -> int:
         return _FILES_COUNT
 
-    def allow_files(wanted_count: int) -> None:
+    def raise_open_files_limit(wanted_count: int) -> None:
         pass
 
     def memory_limits_bytes() -> list[int]:
@@ -104,7 +104,7 @@ else:
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         return sys.maxsize if soft == resource.RLIM_INFINITY else soft
 
-    def allow_files(wanted_count: int) -> None:
+    def raise_open_files_limit(wanted_count: int) -> None:
         """Raise the limit of open files to `wanted_count`, or as far as the system allows."""
         _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         count = wanted_count if hard == resource.RLIM_INFINITY else min(hard, wanted_count)

@@ -19,7 +19,7 @@ RECODES_OUTPUT = not IS_POSIX
 END_OF_INPUT = "Enter and Ctrl-D" if IS_POSIX else "Enter, Ctrl-Z and Enter"
 
 
-def keep_all_characters() -> None:
+def use_utf8_output() -> None:
     """On Windows, switch stdout and stderr to UTF-8, unless PYTHONIOENCODING is set.
 
     By default, output to pipes and files uses a Windows code page, which lacks most of the characters that stored keys can

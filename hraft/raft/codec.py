@@ -87,19 +87,19 @@ def decode_entry(line: bytes) -> Entry:
     feature level than this release supports.
     """
     if len(line) > ENTRY_BYTES:
-        raise BadMessage(f"an entry of {len(line)} bytes is longer than the limit of {ENTRY_BYTES}: {_shown(line)}")
+        raise BadMessage(f"an entry of {len(line)} bytes is longer than the limit of {ENTRY_BYTES}: {_excerpt(line)}")
     record = _decode(_entries, line, "an entry")
     configuration = None if record.configuration is None else _configuration(record.configuration, line)
     if record.kind is EntryKind.CONFIGURATION and configuration is None:
-        raise BadMessage(f"a configuration entry without its configuration: {_shown(line)}")
+        raise BadMessage(f"a configuration entry without its configuration: {_excerpt(line)}")
     entry = new_entry(record.index, record.term, record.kind, record.command, configuration)
     if configuration is not None and entry.line == line.replace(_NO_REPLICAS, b""):
         entry = Entry(record.index, record.term, record.kind, line, configuration)
     # The line must equal its re-encoded form. Its only newline must be the last byte, which rules out newlines in the command.
     if entry.line != line or line.find(b"\n") != len(line) - 1:
-        raise BadMessage(f"an entry that is not in canonical form, {_shown(entry.line)}: {_shown(line)}")
+        raise BadMessage(f"an entry that is not in canonical form, {_excerpt(entry.line)}: {_excerpt(line)}")
     if _is_deeper_than(line, _LINE_DEPTH):
-        raise BadMessage(f"an entry whose command nests deeper than {REQUEST_JSON_DEPTH}: {_shown(line)}")
+        raise BadMessage(f"an entry whose command nests deeper than {REQUEST_JSON_DEPTH}: {_excerpt(line)}")
     return entry
 
 
@@ -112,7 +112,7 @@ def decode_entries(data: bytes) -> tuple[Entry, ...]:
         return entries
     lines = data.split(b"\n")
     if lines.pop():
-        raise BadMessage(f"the last of {len(lines) + 1} entries has no newline, so it may be cut off: {_shown(data[-80:])}")
+        raise BadMessage(f"the last of {len(lines) + 1} entries has no newline, so it may be cut off: {_excerpt(data[-80:])}")
     return tuple(decode_entry(line + b"\n") for line in lines)
 
 
@@ -143,16 +143,16 @@ def check_command(command: bytes) -> None:
     if len(command) > ENTRY_BYTES - 128:
         raise BadCommand(f"a command of {len(command)} bytes is longer than the limit of {ENTRY_BYTES - 128}")
     if _LINE_END in command:
-        raise BadCommand(f"a command must be one line: {_shown(command)}")
+        raise BadCommand(f"a command must be one line: {_excerpt(command)}")
     try:
         command.decode()
         msgspec.json.decode(command)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise BadCommand(f"a command must be one JSON text: {error}: {_shown(command)}") from error
+        raise BadCommand(f"a command must be one JSON text: {error}: {_excerpt(command)}") from error
     if command != command.strip(b" \t\r"):
-        raise BadCommand(f"a command must not begin or end with whitespace: {_shown(command)}")
+        raise BadCommand(f"a command must not begin or end with whitespace: {_excerpt(command)}")
     if _is_deeper_than(command, REQUEST_JSON_DEPTH):
-        raise BadCommand(f"a command must not nest deeper than {REQUEST_JSON_DEPTH}: {_shown(command)}")
+        raise BadCommand(f"a command must not nest deeper than {REQUEST_JSON_DEPTH}: {_excerpt(command)}")
 
 
 def _is_deeper_than(texts: bytes, depth: int) -> bool:
@@ -201,7 +201,7 @@ def decode_snapshot(data: bytes) -> Snapshot:
     """
     record = _decode(_snapshots, data, "a snapshot's description")
     snapshot = Snapshot(record.index, record.term, _configuration(record.configuration, data))
-    return _checked(snapshot, encode_snapshot(snapshot), data.replace(_NO_REPLICAS, b""))
+    return _require_canonical(snapshot, encode_snapshot(snapshot), data.replace(_NO_REPLICAS, b""))
 
 
 def _configuration(record: _Configuration, data: bytes) -> Configuration:
@@ -214,7 +214,7 @@ def _configuration(record: _Configuration, data: bytes) -> Configuration:
     try:
         configuration.check()
     except ValueError as error:
-        raise BadMessage(f"invalid configuration: {error}: {_shown(data)}") from error
+        raise BadMessage(f"invalid configuration: {error}: {_excerpt(data)}") from error
     return configuration
 
 
@@ -228,18 +228,18 @@ def _decode(decoder: msgspec.json.Decoder[_T], data: bytes, noun: str) -> _T:
             data.decode()
         return decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise BadMessage(f"cannot decode {noun}: {error}: {_shown(data)}") from error
+        raise BadMessage(f"cannot decode {noun}: {error}: {_excerpt(data)}") from error
 
 
-def _checked(value: _T, canonical: bytes, data: bytes) -> _T:
+def _require_canonical(value: _T, canonical: bytes, data: bytes) -> _T:
     """Return `value` if `data` equals `canonical`, the re-encoded form of `value`. Otherwise raise BadMessage.
 
     This rejects unknown or duplicate fields, a different field order, and different formatting.
     """
     if canonical != data:
-        raise BadMessage(f"not in canonical form, {_shown(canonical)}: {_shown(data)}")
+        raise BadMessage(f"not in canonical form, {_excerpt(canonical)}: {_excerpt(data)}")
     return value
 
 
-def _shown(data: bytes) -> str:
+def _excerpt(data: bytes) -> str:
     return repr(data if len(data) <= 80 else data[:77] + b"...")

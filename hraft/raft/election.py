@@ -63,7 +63,7 @@ def may_campaign(state: RaftState) -> bool:
     return state.may_be_voter and not state.is_disk_stalled and not state.persistence.is_installing
 
 
-def _defers(state: RaftState) -> bool:
+def _should_defer_election(state: RaftState) -> bool:
     """Return whether this node should start no election yet, because its state machine is behind.
 
     As the leader, this node could not serve clients until it has caught up. But it may be the only node with the whole log, or
@@ -78,13 +78,13 @@ def campaign(state: RaftState) -> None:
     """Start a pre-vote: ask the voters whether they would elect this node, without changing any term or vote (Section 9.6)."""
     state.reset_election_timer()
     state.leader_id = None
-    if not may_campaign(state) or _defers(state):
+    if not may_campaign(state) or _should_defer_election(state):
         state.role, state.campaign = Role.FOLLOWER, None
         return
     state.role = Role.PRE_CANDIDATE
     state.campaign = Campaign(term=state.term + 1, votes={state.node_id: True})
     _request_votes(state, state.campaign)
-    _count(state, state.campaign)
+    _count_votes(state, state.campaign)
 
 
 def start_election(state: RaftState, is_transfer: bool) -> None:
@@ -105,12 +105,12 @@ def count_own_vote(state: RaftState, saved: HardState) -> None:
     """Count a candidate's vote for itself, if `saved`, the term and vote that have just been persisted, contains that vote."""
     if state.role is Role.CANDIDATE and state.campaign is not None and saved == state.hard_state:
         state.campaign.votes[state.node_id] = True
-        _count(state, state.campaign)
+        _count_votes(state, state.campaign)
 
 
 def _request_votes(state: RaftState, campaign: Campaign) -> None:
     """Send a request to each voter whose vote or pre-vote is missing. This is called periodically, since messages may be lost."""
-    last = persisted_last(state)
+    last = last_persisted_id(state)
     for voter in state.configuration.voters:
         if voter == state.node_id or campaign.votes.get(voter) is True:
             continue
@@ -120,13 +120,13 @@ def _request_votes(state: RaftState, campaign: Campaign) -> None:
             state.send_after_persist(voter, RequestVote(campaign.term, last.index, last.term, campaign.is_transfer))
 
 
-def persisted_last(state: RaftState) -> EntryId:
+def last_persisted_id(state: RaftState) -> EntryId:
     """Return the id of the last persisted entry. Vote requests report this entry, and not the last entry in memory."""
     index = state.persistence.persisted_index
     return EntryId(state.log.term_at(index), index)
 
 
-def _count(state: RaftState, campaign: Campaign) -> None:
+def _count_votes(state: RaftState, campaign: Campaign) -> None:
     """Count the votes. After a won pre-vote, start the election; after a won election, lead; after a lost one, follow."""
     result = quorum.vote_result(state.configuration.voters, campaign.votes)
     if result is VoteResult.WON and state.role is Role.PRE_CANDIDATE:
@@ -180,7 +180,7 @@ def on_pre_vote_response(state: RaftState, voter: str, response: PreVoteResponse
         return
     if response.vote_granted and response.term == campaign.term:
         campaign.votes[voter] = True
-        _count(state, campaign)
+        _count_votes(state, campaign)
 
 
 def on_request_vote(state: RaftState, candidate: str, request: RequestVote) -> None:
@@ -203,7 +203,7 @@ def on_request_vote_response(state: RaftState, voter: str, response: RequestVote
     if campaign is None or state.role is not Role.CANDIDATE or voter not in state.configuration.voters:
         return
     campaign.votes[voter] = response.vote_granted or campaign.votes.get(voter, False)
-    _count(state, campaign)
+    _count_votes(state, campaign)
 
 
 def on_timeout_now(state: RaftState, leader: str, request: TimeoutNow) -> None:

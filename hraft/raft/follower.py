@@ -36,7 +36,7 @@ def on_append_entries(state: RaftState, leader: str, request: AppendEntries) -> 
 
     Otherwise reject the request, with a hint that shows the leader from which index to resend.
     """
-    _check(state, request)
+    _check_request(state, request)
     _follow(state, leader)
     prev = EntryId(request.prev_log_term, request.prev_log_index)
     # Check that the leader's committed entries do not conflict with this node's. It is enough to compare the last entry that both
@@ -82,7 +82,7 @@ def on_message_arriving(state: RaftState, sender: str) -> None:
         _accept(state, sender, heartbeat, last_sent_index=0)
 
 
-def _check(state: RaftState, request: AppendEntries) -> None:
+def _check_request(state: RaftState, request: AppendEntries) -> None:
     """Raise BadMessage for a malformed request, such as one with a gap between its entries.
 
     No correct leader sends such a request. The code that runs after this check relies on a well-formed request.

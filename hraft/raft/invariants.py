@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from hraft.raft.state import RaftState
 
 
-class Facts(msgspec.Struct, frozen=True):
+class StateSummary(msgspec.Struct, frozen=True):
     """The part of a node's state that `check_step` compares before and after an event."""
 
     hard_state: HardState
@@ -24,10 +24,10 @@ class Facts(msgspec.Struct, frozen=True):
     match_indexes: dict[str, int]
 
 
-def facts(state: RaftState) -> Facts:
+def summarize_state(state: RaftState) -> StateSummary:
     """Return a copy of the node state that `check_step` compares. Call this before and after an event."""
     leadership = state.leadership
-    return Facts(
+    return StateSummary(
         hard_state=state.hard_state,
         role=state.role,
         leader_id=state.leader_id,
@@ -66,7 +66,7 @@ def check_state(state: RaftState) -> None:
     require(state.configurations.current_index <= log.last_index, "the configuration in force is not in the log")
 
 
-def check_step(before: Facts, after: Facts) -> None:
+def check_step(before: StateSummary, after: StateSummary) -> None:
     """Raise InvariantBroken if Raft does not allow a single event to change a node's state from `before` to `after`."""
     require(after.hard_state.term >= before.hard_state.term, "the term fell")
     require(after.commit_index >= before.commit_index, "the commit index fell")

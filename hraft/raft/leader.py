@@ -38,7 +38,7 @@ def become_leader(state: RaftState) -> None:
     log = state.log
     leadership = state.leadership = Leadership(noop_index=log.last_index + 1)
     leadership.uncommitted_bytes = size_of(log.between(max(state.commit_index, log.base.index) + 1, log.last_index))
-    follow_configuration(state, leadership)
+    sync_progress(state, leadership)
     append(state, leadership, EntryKind.NOOP)
     heartbeat(state, leadership)
 
@@ -57,7 +57,7 @@ def append(
     return EntryId(entry.term, entry.index)
 
 
-def follow_configuration(state: RaftState, leadership: Leadership) -> None:
+def sync_progress(state: RaftState, leadership: Leadership) -> None:
     """Update `leadership.progress` so that it tracks exactly the other members of the current configuration.
 
     For each learner, also track whether it has caught up with the log, which it must do before it is promoted (Section 4.2.1).
@@ -125,15 +125,15 @@ def confirm_leadership(state: RaftState, leadership: Leadership) -> None:
     reads = leadership.reads
     # If a round for reads has already started in this tick, send heartbeats only to the fastest voters that make a majority. When
     # rounds follow each other so quickly, handling the additional responses would only delay the next round.
-    asked = reads.quickest_peers(state.configuration.voters, state.node_id) if reads.has_round_in_tick else leadership.progress
-    reads.has_round_in_tick, reads.unasked = True, []
+    asked = reads.fastest_peers(state.configuration.voters, state.node_id) if reads.has_round_in_tick else leadership.progress
+    reads.has_round_in_tick, reads.skipped_peers = True, []
     reads.start_confirming(state.commit_index)
     for peer, progress in leadership.progress.items():
         # Also send a heartbeat to a follower that lacks the latest commit index, because reads on that follower wait for it.
         if peer in asked or progress.sent_commit_index < state.commit_index:
             _send_heartbeat(state, leadership, peer, progress)
         else:
-            reads.unasked.append(peer)
+            reads.skipped_peers.append(peer)
     take_confirmed_reads(state, leadership)
 
 
@@ -144,10 +144,10 @@ def tick_reads(state: RaftState, leadership: Leadership) -> None:
     followers delays reads by at most one tick.
     """
     reads = leadership.reads
-    for peer in reads.unasked:
+    for peer in reads.skipped_peers:
         if reads.confirming and peer in leadership.progress:
             _send_heartbeat(state, leadership, peer, leadership.progress[peer])
-    reads.has_round_in_tick, reads.unasked = False, []
+    reads.has_round_in_tick, reads.skipped_peers = False, []
 
 
 def take_confirmed_reads(state: RaftState, leadership: Leadership) -> None:

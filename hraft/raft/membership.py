@@ -40,7 +40,7 @@ def remove(state: RaftState, node_id: str) -> EntryId:
 def check_removal(state: RaftState, node_id: str) -> Configuration:
     """Check that a member can be removed, and return the configuration without it. Raises NotLeader, ChangeRefused."""
     leadership = _leadership(state)
-    _check_possible(state, leadership)
+    _check_change_allowed(state, leadership)
     changed = state.configuration.without(node_id)
     unavailable = {
         voter: reason
@@ -61,7 +61,7 @@ def promote(state: RaftState, node_id: str) -> EntryId | None:
     leadership = _leadership(state)
     if node_id in state.configuration.voters:
         return None
-    _check_possible(state, leadership)
+    _check_change_allowed(state, leadership)
     changed = state.configuration.with_voter(node_id)
     progress = leadership.progress[node_id]
     if not _has_caught_up(state, progress):
@@ -145,7 +145,7 @@ def _reason_to_wait(state: RaftState, leadership: Leadership) -> str | None:
     return None
 
 
-def _check_possible(state: RaftState, leadership: Leadership) -> None:
+def _check_change_allowed(state: RaftState, leadership: Leadership) -> None:
     reason = _reason_to_wait(state, leadership)
     if reason is not None:
         raise ChangeRefused(reason, temporary=True)
@@ -153,7 +153,7 @@ def _check_possible(state: RaftState, leadership: Leadership) -> None:
 
 def _change(state: RaftState, leadership: Leadership, changed: Configuration) -> EntryId:
     """Append an entry with the configuration `changed`, which takes effect immediately, before it is committed."""
-    _check_possible(state, leadership)
+    _check_change_allowed(state, leadership)
     entry_id = leader.append(state, leadership, EntryKind.CONFIGURATION, configuration=changed)
-    leader.follow_configuration(state, leadership)
+    leader.sync_progress(state, leadership)
     return entry_id

@@ -40,7 +40,7 @@ class ReadIndexRequests:
         #: Whether a heartbeat round for reads has started since the last tick.
         self.has_round_in_tick = False
         #: The peers that were sent no heartbeat in the last round for reads.
-        self.unasked: list[str] = []
+        self.skipped_peers: list[str] = []
 
     @property
     def count(self) -> int:
@@ -69,7 +69,7 @@ class ReadIndexRequests:
             self._acknowledged.pop(peer, None)
             self._acknowledged[peer] = read_round
 
-    def quickest_peers(self, voters: Collection[str], leader_id: str) -> list[str]:
+    def fastest_peers(self, voters: Collection[str], leader_id: str) -> list[str]:
         """Return the fewest voters that form a majority together with the leader, preferring the fastest.
 
         The fastest voters are those that have acknowledged the most recent heartbeat round. Within a round, the earlier response

@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hraft.errors import HraftError, NotLeader, ReadFailed, in_words
+from hraft.errors import HraftError, NotLeader, ReadFailed, format_error
 from hraft.node import NodeService
 from hraft.operating_system.files import disk_space
 from hraft.storage.backup import BackupDirectory
@@ -148,14 +148,14 @@ class ScheduledBackups(Service):
         """Restart the timer that reports a problem if no backup succeeds within two intervals plus the retry delay."""
         if self._overdue is not None:
             self._overdue.cancel()
-        self._overdue = self._clock.callLater(2 * self._interval_seconds + self._retry_seconds, self._is_overdue)
+        self._overdue = self._clock.callLater(2 * self._interval_seconds + self._retry_seconds, self._report_overdue)
 
-    def _is_overdue(self) -> None:
+    def _report_overdue(self) -> None:
         self._overdue = None
         self._report(self._failure or "the last one has not finished yet")
 
     def _failed(self, failure: Failure, directory: str) -> None:
-        reason = " ".join(in_words(failure.value).split())
+        reason = " ".join(format_error(failure.value).split())
         self._failure = reason
         if failure.check(HraftError, OSError):
             _log.error("scheduled backup to {directory} failed: {reason}", directory=directory, reason=reason)

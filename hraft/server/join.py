@@ -17,12 +17,12 @@ from hraft.peers.interface import MemberChange
 if TYPE_CHECKING:
     from hraft.server.join_client import JoinClient
 
-SECONDS_BETWEEN_LOOKS = 0.05
+JOIN_POLL_SECONDS = 0.05
 #: A node that is waiting for a leader logs a warning after this time. The delay doubles after each warning.
 SILENCE_SECONDS = 10.0
 #: A node that is still not a member resends its join request after this time, because the request may have been lost. A join
 #: request has no effect if the node is a member already.
-SECONDS_BETWEEN_ASKING = 20.0
+JOIN_RESEND_SECONDS = 20.0
 
 #: While there is no leader, the node asks the nodes at --join for the members' addresses at this interval.
 SECONDS_BETWEEN_SEARCHES = 1.0
@@ -83,9 +83,9 @@ class ClusterJoin:
         member = self._when_member()
         while not member.called and node.removal is None:
             await client.ask_to_join(lambda: node.has_empty_log, node.cluster_id)
-            deadline = self._clock.seconds() + SECONDS_BETWEEN_ASKING
+            deadline = self._clock.seconds() + JOIN_RESEND_SECONDS
             while not member.called and self._clock.seconds() < deadline:
-                await deferLater(self._clock, SECONDS_BETWEEN_LOOKS)
+                await deferLater(self._clock, JOIN_POLL_SECONDS)
 
     async def _check_members(self, client: JoinClient) -> None:
         """Ask the nodes at --join for the members' addresses. Warn if they belong to another cluster, or none can be checked."""
@@ -117,14 +117,14 @@ class ClusterJoin:
 
     # --- waiting for a leader --------------------------------------------------------------------
 
-    async def wait_until_led(self) -> None:
+    async def wait_for_known_leader(self) -> None:
         """Wait until the node is a member and has found the leader. Meanwhile, ask the nodes at --join where the members are."""
         node, clock = self._node, self._clock
         member, silence_seconds = self._when_member(), SILENCE_SECONDS
         next_log_seconds = clock.seconds() + silence_seconds
         next_search = clock.seconds() + SECONDS_BETWEEN_SEARCHES
         while (not member.called or node.leader() is None) and node.removal is None:
-            await deferLater(clock, SECONDS_BETWEEN_LOOKS)
+            await deferLater(clock, JOIN_POLL_SECONDS)
             if self._client is not None and clock.seconds() >= next_search:
                 found = await self._client.find_members(node.cluster_id)
                 self._suggest_addresses(found.addresses)
@@ -137,7 +137,7 @@ class ClusterJoin:
     async def wait_until_serving(self) -> None:
         """Wait while the node refuses clients because of a possible split brain (another cluster at an address in --join)."""
         while self._node._pause.reason and self._node.removal is None:
-            await deferLater(self._clock, SECONDS_BETWEEN_LOOKS)
+            await deferLater(self._clock, JOIN_POLL_SECONDS)
 
     def _log_missing_voters(self) -> None:
         """Log that startup is waiting for a leader, and list the voters that this node cannot reach."""

@@ -38,7 +38,7 @@ ANSWER_TIMEOUT_SECONDS = JOIN_TIMEOUT_SECONDS + 5.0
 FIRST_PAUSE_SECONDS = 0.1
 LONGEST_PAUSE_SECONDS = 2.0
 PAUSE_GROWTH = 1.6
-SECONDS_BETWEEN_WORDS = 10.0
+PROGRESS_LOG_SECONDS = 10.0
 #: The maximum number of bytes of a plain text response that are logged.
 _TEXT_BYTES = 300
 _NOT_A_NODE = "the response is not that of a hraft node"
@@ -76,7 +76,7 @@ class JoinResponse(msgspec.Struct, frozen=True):
         return f"{self.code or ''} {detail}".strip()
 
 
-class Found(msgspec.Struct, frozen=True):
+class ReportedMembers(msgspec.Struct, frozen=True):
     """The result of asking the nodes at --join for the members of this cluster.
 
     - `addresses` maps the id of each reported member to its Raft address.
@@ -238,7 +238,7 @@ class JoinClient:
             raise _TemporaryError(answer.reason)
         return member_id
 
-    async def find_members(self, cluster_id: str) -> Found:
+    async def find_members(self, cluster_id: str) -> ReportedMembers:
         """Ask all nodes at --join once, concurrently, for the members of this cluster. Fails only with CancelledError."""
         answers = await self._ask_all(self._status_of)
         #: The addresses that the responding nodes report for the voters of their cluster.
@@ -257,7 +257,9 @@ class JoinClient:
                 voters = answer.body.get("voters")
                 reported_by_others.update(filter(None, map(_member, voters if isinstance(voters, list) else [])))
                 reported_by_itself[me[0]] = me[1]
-        return Found({**reported_by_others, **reported_by_itself}, bool(reported_by_itself), ", ".join(others), tuple(problems))
+        return ReportedMembers(
+            {**reported_by_others, **reported_by_itself}, bool(reported_by_itself), ", ".join(others), tuple(problems)
+        )
 
     async def claim_of(self, target: Address) -> ClusterClaim | None:
         """Return what the node at `target` reports about its cluster, or None if it does not respond or has no cluster.
@@ -317,7 +319,7 @@ class JoinClient:
             if decision is not Decision.WAIT:
                 return decision
             if self._clock.seconds() >= next_log_seconds:
-                next_log_seconds = self._clock.seconds() + SECONDS_BETWEEN_WORDS
+                next_log_seconds = self._clock.seconds() + PROGRESS_LOG_SECONDS
                 failed = [str(target) for target, reply in zip(self.targets, replies, strict=True) if reply is None]
                 reason = "; ".join([bootstrap.reason, *(f"{target}: {self._answers[target]}" for target in failed)])
                 _log.info("{node}: waiting to start a new cluster: {reason}", node=self._name, reason=reason)
@@ -427,7 +429,7 @@ class JoinClient:
 
     def _log_reasons(self, reasons: str) -> None:
         now = self._clock.seconds()
-        if self._last_log_seconds is None or now - self._last_log_seconds >= SECONDS_BETWEEN_WORDS:
+        if self._last_log_seconds is None or now - self._last_log_seconds >= PROGRESS_LOG_SECONDS:
             self._last_log_seconds = now
             _log.warn("{node}: could not join the cluster yet, retrying: {reasons}", node=self._name, reasons=reasons)
 

@@ -34,15 +34,15 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from hraft.cooperative_scheduler import CooperativeScheduler, Steps
 from hraft.errors import BadCommand, HraftError, LeaseNotFound, NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed
 from hraft.kv.commands import ExpireLeases, RenewLease, encode_command
 from hraft.kv.leases import Lease
 from hraft.kv.results import NotDone
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import LongWork, Steps
 from hraft.node import Applied, NodeService, ReadLevel
 from hraft.server.key_expiry import KeyExpiry
-from hraft.turn_share import APPLY_TURN_SECONDS
+from hraft.time_budget import APPLY_TURN_SECONDS
 
 #: The maximum number of leases that one `ExpireLeases` log entry ends.
 LEASES_ENDED_COUNT = 1_000
@@ -138,7 +138,7 @@ class LeaseClock:
         self._leadership: _Leadership | None = None
         self._next_check: IDelayedCall | None = None
         self._is_proposing = False
-        self.work = LongWork(clock, APPLY_TURN_SECONDS)
+        self.work = CooperativeScheduler(clock, APPLY_TURN_SECONDS)
         self._key_expiry = KeyExpiry(clock, node, self._store)
         node.answer_questions(self._answer)
         node.observe(self)

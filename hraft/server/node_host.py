@@ -17,7 +17,7 @@ from twisted.logger import LogLevel, globalLogBeginner
 
 from hraft import limits
 from hraft.operating_system.files import O_BINARY
-from hraft.operating_system.processes import allow_files
+from hraft.operating_system.processes import raise_open_files_limit
 from hraft.server.log_format import TEXT, log_observer_factory
 from hraft.server.options import parse_options
 from hraft.server.process import end_at_once
@@ -63,7 +63,7 @@ def main() -> None:
     from twisted.internet import reactor
 
     installed: Any = reactor
-    allow_files(limits.FILES_COUNT)
+    raise_open_files_limit(limits.FILES_COUNT)
     observer = log_observer_factory(TEXT, LogLevel.info)(sys.stdout)
     globalLogBeginner.beginLoggingTo([observer], discardBuffer=True, redirectStandardIO=False)
     host = _Host(installed)

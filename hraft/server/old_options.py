@@ -36,7 +36,7 @@ INSTEAD: Final = {
 _FLAGS: Final = ("forward",)
 _HTTP: Final = ("http-cert", "http-key", "http-ca", "http-client-ca")
 _BETWEEN_NODES: Final = ("raft-cert", "raft-key", "raft-ca")
-_TODAYS: Final = ("cert", "key", "cacert", "client-cacert")
+_CURRENT_TLS_OPTIONS: Final = ("cert", "key", "cacert", "client-cacert")
 
 #: The lowest and highest allowed value of each numeric option.
 _NUMBERS: Final = {
@@ -82,7 +82,7 @@ def certificates(
     used = [name for name, file in old.items() if file is not None]
     if not used:
         return None
-    mixed = [name for name in _TODAYS if path(name) is not None]
+    mixed = [name for name in _CURRENT_TLS_OPTIONS if path(name) is not None]
     if mixed:
         raise usage.UsageError(f"--{used[0]} cannot be combined with --{mixed[0]}: {INSTEAD[used[0]]}")
     for group in (_HTTP[:2], _BETWEEN_NODES):

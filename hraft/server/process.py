@@ -35,7 +35,7 @@ from hraft.operating_system.processes import open_files_limit
 #: A reactor delay of at least this duration counts as a stall in the metrics.
 STALL_SECONDS = 0.05
 #: A reactor delay of at least this duration is also logged as a warning.
-STALL_TOLD_SECONDS = 0.5
+STALL_WARNING_SECONDS = 0.5
 #: The wall clock counts as having jumped if its offset from the monotonic clock changes by this much between two checks.
 CLOCK_JUMP_SECONDS = 3.0
 #: The maximum number of log lines that are buffered while writes to the log block. Further lines are dropped.
@@ -59,7 +59,7 @@ _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
 _OWN_PAGES_BYTES, _FREE_BYTES = 128 * 1024, 4 * 1024 * 1024
 #: How long an exiting process waits until its last log lines are written. The time is generous because a busy machine can be slow
 #: to start a thread.
-LAST_WORDS_SECONDS = 5.0
+EXIT_FLUSH_SECONDS = 5.0
 
 
 def use_monotonic_time(reactor: Any) -> None:
@@ -93,7 +93,7 @@ def reload_on_hangup(reactor: Any, reload: Callable[[], object]) -> None:
         signal.signal(number, lambda *_: reactor.callFromThread(reload))
 
 
-def settle_memory() -> None:
+def freeze_startup_objects() -> None:
     """Exclude all existing objects from garbage collection, and collect new objects less often.
 
     A full collection visits every container object, and pauses the process while it does so. Modules and classes alone account
@@ -104,7 +104,7 @@ def settle_memory() -> None:
     gc.set_threshold(*_GC_THRESHOLDS)
 
 
-def return_memory() -> None:
+def configure_malloc() -> None:
     """Make glibc return the memory of large messages and log entries to the system when they are freed.
 
     This overrides two defaults of glibc:
@@ -126,24 +126,24 @@ def end_at_once(reason: str, finish_log: Callable[[float], object] = lambda _: N
     """Write `reason` to stderr, and exit immediately with `status`, without running exit handlers.
 
     `finish_log(timeout_seconds)` is called first to wait until the log is written. The reason for the exit may be a failed disk,
-    and the log and stderr may be on that disk. So write errors are ignored, and the process exits after LAST_WORDS_SECONDS even
+    and the log and stderr may be on that disk. So write errors are ignored, and the process exits after EXIT_FLUSH_SECONDS even
     if a write hangs.
     """
     try:
-        thread = Thread(target=_write_last_words, args=(reason, finish_log), daemon=True)
+        thread = Thread(target=_write_exit_reason, args=(reason, finish_log), daemon=True)
         thread.start()
-        thread.join(LAST_WORDS_SECONDS)
+        thread.join(EXIT_FLUSH_SECONDS)
     finally:
         os._exit(status)
 
 
-def _write_last_words(reason: str, finish_log: Callable[[float], object]) -> None:
+def _write_exit_reason(reason: str, finish_log: Callable[[float], object]) -> None:
     # Write to the original stderr. `twist` redirects `sys.stderr` to its log, which already contains the reason.
     stderr = sys.__stderr__
     with suppress(Exception):
         if stderr is not None:
             os.write(stderr.fileno(), f"hraft: {printable(reason)}\n".encode("utf-8", "backslashreplace"))
-    finish_log(LAST_WORDS_SECONDS)
+    finish_log(EXIT_FLUSH_SECONDS)
 
 
 class LogFile(io.TextIOBase):
@@ -287,7 +287,7 @@ class ReactorStalls:
     def ticked(self) -> None:
         """Record how late the current tick is. Call this on every Raft tick of the node."""
         if self._wall is not None:
-            self._look_at_wall_clock(self._wall)
+            self._check_wall_clock(self._wall)
         previous, self._ticked_at = self._ticked_at, self._clock.seconds()
         if previous is None:
             return
@@ -297,13 +297,13 @@ class ReactorStalls:
         if late_seconds >= STALL_SECONDS:
             self.stalls_count += 1
             self.stalled_seconds += late_seconds
-        if late_seconds >= STALL_TOLD_SECONDS:
+        if late_seconds >= STALL_WARNING_SECONDS:
             _log.warn(
                 "the reactor was blocked for {seconds:.2f} s; requests and connections to other nodes were delayed",
                 seconds=late_seconds,
             )
 
-    def _look_at_wall_clock(self, wall: Callable[[], float]) -> None:
+    def _check_wall_clock(self, wall: Callable[[], float]) -> None:
         before, self._ahead_seconds = self._ahead_seconds, wall() - self._clock.seconds()
         if before is not None and abs(self._ahead_seconds - before) >= CLOCK_JUMP_SECONDS:
             self.clock_jumps_count += 1

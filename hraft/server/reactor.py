@@ -16,9 +16,9 @@ from typing import Any
 from twisted.logger import Logger
 from twisted.protocols.policies import ProtocolWrapper
 
+from hraft.cooperative_scheduler import CooperativeScheduler, Steps
 from hraft.http.http1 import HttpConnection
-from hraft.long_work import LongWork, Steps
-from hraft.turn_share import CONNECTIONS_TURN_SECONDS
+from hraft.time_budget import CONNECTIONS_TURN_SECONDS
 
 #: The private attributes of Twisted's reactor that this module uses. CONTRIBUTING.md lists the private APIs that hraft uses from
 #: any library.
@@ -70,14 +70,14 @@ def dispatch_events_directly(reactor: Any) -> None:
     def iterate(timeout_seconds: float | None) -> None:
         events, seconds = poll(timeout_seconds, _EVENTS_COUNT), reactor.seconds
         until_seconds = seconds() + CONNECTIONS_TURN_SECONDS
-        postponed: dict[LongWork, dict[int, Any]] = {}
+        postponed: dict[CooperativeScheduler, dict[int, Any]] = {}
         for descriptor, event in events:
             selectable = selectables.get(descriptor)
             if selectable is None:  # The handler of an earlier event in this loop has removed the descriptor from the reactor.
                 continue
             if selectable in waiting:
                 waiting[selectable] = event
-            elif (waiting or seconds() >= until_seconds) and (share := _share_of(selectable)) is not None:
+            elif (waiting or seconds() >= until_seconds) and (share := _client_event_queue(selectable)) is not None:
                 waiting[selectable] = event
                 postponed.setdefault(share, {})[descriptor] = selectable
             else:
@@ -88,7 +88,7 @@ def dispatch_events_directly(reactor: Any) -> None:
     reactor.doIteration = iterate
 
 
-def _share_of(selectable: Any) -> LongWork | None:
+def _client_event_queue(selectable: Any) -> CooperativeScheduler | None:
     """Return the work queue for the postponed events of a client connection, or None if `selectable` is not a client."""
     protocol = getattr(selectable, "protocol", None)
     while isinstance(protocol, ProtocolWrapper):

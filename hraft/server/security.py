@@ -19,7 +19,7 @@ from twisted.internet.interfaces import IProtocolFactory, IStreamClientEndpoint
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
-from hraft.auth.logins import KeptUsers, Logins
+from hraft.auth.logins import Logins, UserFileCache
 from hraft.kv.store import KeyValueStore
 from hraft.kv.users import User
 from hraft.net import certificates
@@ -91,7 +91,7 @@ class NodeCertificates:
 
     # --- connections -----------------------------------------------------------------------------
 
-    def under_http(self, factory: IProtocolFactory, is_busy: Callable[[], bool] = lambda: False) -> IProtocolFactory:
+    def wrap_http_factory(self, factory: IProtocolFactory, is_busy: Callable[[], bool] = lambda: False) -> IProtocolFactory:
         """Return the factory for the HTTP port, wrapped in TLS if TLS is enabled.
 
         While `is_busy()` returns True, new TLS handshakes get less CPU time, in favour of the clients that are connected.
@@ -101,7 +101,7 @@ class NodeCertificates:
         hint = http_hint("This port requires HTTPS. Use a URL that begins with https://")
         return Secured(factory, self._http.server_context, self._reactor, answer_to_plain=hint, is_busy=is_busy)
 
-    def under_peers(self, factory: IProtocolFactory, http_address: str) -> IProtocolFactory:
+    def wrap_raft_factory(self, factory: IProtocolFactory, http_address: str) -> IProtocolFactory:
         """Return the factory for the Raft port, wrapped in TLS if TLS is enabled.
 
         If a client sends plain HTTP to the TLS port by mistake, the response points it to `http_address`.
@@ -242,7 +242,7 @@ class Access:
     def __init__(self, reactor: Any, settings: NodeSettings) -> None:
         self._reactor = reactor
         self._settings = settings
-        self._users: KeptUsers | None = None
+        self._users: UserFileCache | None = None
         # Separate threads: reading the user file may hang with its disk, and checking a password takes long.
         self._threads = tuple(WorkerThread(reactor, name) for name in ("users", "passwords"))
         self._comparing: LoopingCall | None = None
@@ -260,7 +260,7 @@ class Access:
             if self.credentials._doubt:
                 _log.warn("--join-auth may be wrong: {doubt}", doubt=self.credentials._doubt)
         if settings.user_file is not None:
-            self._users = KeptUsers(self._reactor, settings.user_file, *self._threads)
+            self._users = UserFileCache(self._reactor, settings.user_file, *self._threads)
             self._users.start()
             # The users in the replicated store are not available until `report` is called. Until then, every attempt to bring
             # them up to date fails.

@@ -26,7 +26,7 @@ _REASON_BYTES = 4000
 _log = Logger()
 
 
-class Condition(msgspec.Struct, frozen=True):
+class SupervisorStatus(msgspec.Struct, frozen=True):
     """The state of a node, as reported to systemd.
 
     `is_started` is true once the node has found a leader. `is_working` is true while its liveness checks pass. `words` is the
@@ -62,11 +62,11 @@ class NotifySocket:
         self._socket.close()
 
 
-class Supervision(Service):
+class SystemdNotifier(Service):
     """Periodically reports the state of the node to the supervisor (systemd). `look()` returns that state."""
 
     def __init__(
-        self, clock: IReactorTime, notify: NotifySocket, look: Callable[[], Condition], watchdog_seconds: float | None
+        self, clock: IReactorTime, notify: NotifySocket, look: Callable[[], SupervisorStatus], watchdog_seconds: float | None
     ) -> None:
         self._clock = clock
         self._notify = notify
@@ -122,8 +122,8 @@ class Supervision(Service):
 
 
 def supervision(
-    clock: IReactorTime, look: Callable[[], Condition], environment: MutableMapping[str, str] = os.environ
-) -> Supervision | None:
+    clock: IReactorTime, look: Callable[[], SupervisorStatus], environment: MutableMapping[str, str] = os.environ
+) -> SystemdNotifier | None:
     """Return the service that reports to systemd, or None if the environment does not request notifications.
 
     Removes NOTIFY_SOCKET, WATCHDOG_USEC and WATCHDOG_PID from the environment, so that child processes do not inherit them.
@@ -139,4 +139,4 @@ def supervision(
         )
         return None
     is_watched = interval.isdecimal() and int(interval) > 0 and process_id in ("", str(os.getpid()))
-    return Supervision(clock, NotifySocket(address), look, int(interval) / _MICROSECONDS if is_watched else None)
+    return SystemdNotifier(clock, NotifySocket(address), look, int(interval) / _MICROSECONDS if is_watched else None)

@@ -20,12 +20,12 @@ from typing import TextIO
 from twisted.logger import globalLogBeginner
 
 from hraft.simulation.checks.checked_world import CheckedWorld
-from hraft.simulation.checks.marks import NAMES
-from hraft.simulation.clients import marks as client_marks
+from hraft.simulation.checks.coverage_points import NAMES
+from hraft.simulation.clients import coverage_points as client_marks
 from hraft.simulation.clients import run as client_worlds
 from hraft.simulation.clients.plan import Plan, draw_plan
-from hraft.simulation.machine.shape import ALL_KINDS, WORLD_SECONDS, Selection
 from hraft.simulation.machine.trace import Violation
+from hraft.simulation.machine.world_config import ALL_KINDS, WORLD_SECONDS, Selection
 from hraft.simulation.nodes.faults import HEALTHY_NETWORK, FaultInjector, kill_first_start
 from hraft.simulation.nodes.final_checks import check_end
 from hraft.simulation.nodes.workload import Workload

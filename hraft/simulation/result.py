@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from hraft.simulation.clients.plan import Plan
-from hraft.simulation.machine.shape import Selection, Shape
+from hraft.simulation.machine.world_config import Selection, WorldConfig
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,7 +14,7 @@ class WorldResult:
     """The result of one simulation run. `rule` names the rule that was violated, and is empty if all checks passed."""
 
     selection: Selection | Plan
-    shape: Shape
+    shape: WorldConfig
     rule: str = ""
     detail: str = ""
     last_events: str = ""

@@ -415,7 +415,7 @@ def names_in(file_system: FileSystem, directory: str) -> list[str]:
         return []
 
 
-def after_a_loss(directory: str) -> str:
+def data_loss_advice(directory: str) -> str:
     """Return advice for the operator of a data directory that has lost acknowledged data, for use in error messages."""
     return (
         "Keep this directory, and do not use an older copy of it. If you have moved a file, put it back. If the other members "

@@ -28,7 +28,7 @@ from hraft.raft.types import Entry, HardState
 from hraft.storage.files import (
     File,
     FileSystem,
-    after_a_loss,
+    data_loss_advice,
     is_full,
     names_in,
     open_to_read,
@@ -365,7 +365,7 @@ class _LogReader:
     def _raise_damaged(self, offset: int, problem: str) -> NoReturn:
         line = self._data.count(b"\n", 0, offset) + 1
         where = f"{self._directory}/{self._name}, line {line}, byte {offset}"
-        raise LogDamaged(f"{where}: {problem}", after_a_loss(dirname(self._directory)), self._name, self.found)
+        raise LogDamaged(f"{where}: {problem}", data_loss_advice(dirname(self._directory)), self._name, self.found)
 
 
 def _is_padding(data: bytes, offset: int) -> bool:

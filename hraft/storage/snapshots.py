@@ -277,7 +277,7 @@ class Snapshots:
         self._newest = found.newest
         return found
 
-    def set_aside(self, found: FoundSnapshots) -> None:
+    def quarantine_damaged(self, found: FoundSnapshots) -> None:
         """Rename damaged files to `*.damaged`, so that they are ignored but can still be examined."""
         for name, _ in found.damaged:
             self._file_system.rename(self._path(name), self._path(f"{name}.damaged"))

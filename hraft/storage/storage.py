@@ -16,11 +16,11 @@ from hraft import limits
 from hraft.errors import LogCorrupted
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.raft.types import ORIGIN, Configuration, Entry, EntryId, HardState, Save, Snapshot
-from hraft.storage.commit_note import read_commit_note, write_commit_note
+from hraft.storage.commit_hint import read_commit_hint, write_commit_hint
 from hraft.storage.files import (
     FailStop,
     FileSystem,
-    after_a_loss,
+    data_loss_advice,
     is_full,
     sync_directory,
     unless_out_of_descriptors,
@@ -128,7 +128,7 @@ class Storage:
             covered_index = newest.index if newest else 0
             log = read_log(self._file_system, self._log_path, covered_index - limits.KEPT_ENTRIES_COUNT, covered_index)
             end = read_log_end(self._file_system, self._path, self._cluster_id)
-            committed = read_commit_note(self._file_system, self._log_path)
+            committed = read_commit_hint(self._file_system, self._log_path)
             self._check_complete(log, snapshots, end, committed)
             notes = (*self._torn_notes(log), *self._covered_notes(log, covered_index), *self._damaged_notes(snapshots))
             # Create the subdirectories only after the checks have passed. If an operator has moved one of them away, a new empty
@@ -137,7 +137,7 @@ class Storage:
             self._file_system.make_directory(f"{self._path}/snapshots")
             sync_directory(self._file_system, self._path)
             repair(self._file_system, self._log_path, log)
-            self._snapshots.set_aside(snapshots)
+            self._snapshots.quarantine_damaged(snapshots)
             journal = self._journal = Journal(self._file_system, self._log_path, log, self._segment_bytes, self._padding_bytes)
             # Sync the files that were found, because only durable data may be recorded in log-end.json or acknowledged to peers.
             journal.sync()
@@ -196,7 +196,7 @@ class Storage:
             self.check_files()
         with self._fail_stop:
             self._note_end(journal, is_durable=False)
-            write_commit_note(self._file_system, self._log_path, entry_id)
+            write_commit_hint(self._file_system, self._log_path, entry_id)
 
     def compact(self, first_index: int) -> None:
         """Remove old snapshots, and the log entries below `first_index`. Some of these entries may be kept."""
@@ -276,7 +276,7 @@ class Storage:
         path, covered_index = self._path, snapshots.newest.index if snapshots.newest else 0
         problem = missing_beginning(path, log, covered_index, end) or missing_end(path, log, covered_index, end, committed)
         if problem:
-            raise LogCorrupted(". ".join((problem, *(damage for _, damage in snapshots.damaged), after_a_loss(path))))
+            raise LogCorrupted(". ".join((problem, *(damage for _, damage in snapshots.damaged), data_loss_advice(path))))
 
     def _match_log_to_snapshot(self, journal: Journal, log: FoundLog, newest: Snapshot, notes: tuple[str, ...]) -> Recovered:
         """Return the entries that follow the snapshot. If the log conflicts with the snapshot, remove the whole log durably."""

@@ -4,7 +4,7 @@ Nothing happens in the cluster unless a step causes it.
 
 clients    the simulated clients, whose writes wait for a response
 cluster    the nodes with their disks and messages, and the checks of Raft's guarantees
-harm       a cluster with one rule of Raft removed, which reports the resulting safety violations
+unsafe_cluster  a cluster with one rule of Raft removed, which reports the resulting safety violations
 legend     explanations of the notation, each shown when its notation first appears
 notation   formats messages and logs as text
 page/      renders a recording as one HTML page

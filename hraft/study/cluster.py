@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from hraft.raft.codec import new_entry
-from hraft.raft.invariants import Facts, check_state, check_step, facts
+from hraft.raft.invariants import StateSummary, check_state, check_step, summarize_state
 from hraft.raft.node import RaftNode
 from hraft.raft.types import (
     ORIGIN,
@@ -324,7 +324,7 @@ class Cluster:
         """
         server = self.servers[name]
         state = server.up.state
-        before = facts(state)
+        before = summarize_state(state)
         configuration = state.configurations.current_index
         try:
             return event()
@@ -345,7 +345,7 @@ class Cluster:
             if ready.save is not None:
                 require(server.saving is None, "two saves at a time")
                 server.saving = ready.save
-                self._know(node, ready.save)
+                self._check_entry_ids(node, ready.save)
             for envelope in ready.send:
                 self._post(envelope)
             if ready.restore is not None:
@@ -371,9 +371,9 @@ class Cluster:
 
     # --- what must always hold -------------------------------------------------------------------
 
-    def _check_event(self, server: Server, before: Facts) -> None:
+    def _check_event(self, server: Server, before: StateSummary) -> None:
         check_state(server.up.state)
-        check_step(before, facts(server.up.state))
+        check_step(before, summarize_state(server.up.state))
 
     def _write(self, server: Server, save: Save) -> None:
         """Write a save to the node's disk, after checking that the save does not remove a committed entry from that disk."""
@@ -392,7 +392,7 @@ class Cluster:
             require(entry is None or entry.id != true.id, f"{server.name} drops the committed entry {true.id} from its disk")
         disk.save(save, server.digests)
 
-    def _know(self, node: RaftNode, save: Save) -> None:
+    def _check_entry_ids(self, node: RaftNode, save: Save) -> None:
         """Record the entries of `save`, and check the Log Matching property.
 
         Entries with the same id (index and term) must have the same content and the same predecessor in every log.

@@ -19,11 +19,11 @@ from hraft.raft.types import (
 )
 from hraft.study.clients import Clients
 from hraft.study.cluster import Cluster, Disk, Server, voters
-from hraft.study.harm import UnsafeCluster
 from hraft.study.legend import CORE_NOTES, MESSAGE_NOTES, TABLE_NOTES
 from hraft.study.notation import text_of_save
 from hraft.study.rules import removed
 from hraft.study.steps import StepRunner, WrongStep, check_names, number_in, parse_voters
+from hraft.study.unsafe_cluster import UnsafeCluster
 
 
 class Stage(StepRunner[Cluster]):
@@ -109,7 +109,7 @@ class Stage(StepRunner[Cluster]):
     def restart(self, node: str) -> None:
         """Start a node from its disk, after a crash."""
         self.crash(node)
-        self._around(node, lambda: self.cluster.restart(node))
+        self._run_and_save(node, lambda: self.cluster.restart(node))
         vote = self.cluster.servers[node].disk.hard_state.voted_for
         if vote != self.cluster[node].state.hard_state.voted_for:
             self.told.append(f"  {node} forgets its vote for {vote}")
@@ -130,7 +130,7 @@ class Stage(StepRunner[Cluster]):
     def tick(self, node: str, ticks: str = "1") -> None:
         """Let time pass for one node: 3 ticks per heartbeat."""
         for _ in range(number_in(ticks)):
-            self._around(node, lambda: self.cluster.tick(node))
+            self._run_and_save(node, lambda: self.cluster.tick(node))
 
     def pass_time(self, ticks: str, *cut_off: str) -> None:
         """Let time pass for all, and settle at each tick."""
@@ -156,12 +156,12 @@ class Stage(StepRunner[Cluster]):
         """Let a stalled disk finish one save."""
         if self.cluster.servers[node].saving is None:
             raise WrongStep(f"{node} has nothing to save; a disk only waits after `stall {node}`")
-        self._around(node, lambda: self.cluster.saved(node))
+        self._run_and_save(node, lambda: self.cluster.saved(node))
 
     def snapshot(self, node: str) -> None:
         """Replace the applied entries of a node by a snapshot."""
         self.cluster.take_snapshot(node)
-        self._tell(node)
+        self._describe_node(node)
 
     def empty(self, name: str) -> None:
         """Start a new node, which is no member yet."""
@@ -236,7 +236,7 @@ class Stage(StepRunner[Cluster]):
         else:
             self.log()
 
-    def _tell(self, name: str) -> None:
+    def _describe_node(self, name: str) -> None:
         server = self.cluster.servers[name]
         if server.node is None:
             self.told.append(f"{name} is down")
@@ -250,15 +250,15 @@ class Stage(StepRunner[Cluster]):
         )
 
     def _ask(self, name: str, event: Callable[[], object]) -> None:
-        self._around(name, lambda: self.cluster.act(name, event))
+        self._run_and_save(name, lambda: self.cluster.act(name, event))
 
-    def _hand_in(self, envelope: Envelope) -> None:
+    def _deliver_and_describe(self, envelope: Envelope) -> None:
         if self._is_separated(envelope):
             self.told.append(f"{self._text_of(envelope)} is lost in the partition")
             return
         self.told.append(self._text_of(envelope))
         refused_count = len(self.cluster.refused)
-        self._around(envelope.to, lambda: self.cluster.deliver(envelope))
+        self._run_and_save(envelope.to, lambda: self.cluster.deliver(envelope))
         self.told += [f"  {envelope.to} ignores the message: {reason}" for reason in self.cluster.refused[refused_count:]]
 
     def _tell_decision(self, name: str, words: str) -> None:
@@ -286,13 +286,13 @@ class Stage(StepRunner[Cluster]):
         """
         return self._chance.randint(low, high) if self._is_time_passing else low
 
-    def _around(self, name: str, event: Callable[[], object]) -> None:
+    def _run_and_save(self, name: str, event: Callable[[], object]) -> None:
         """Run `event` on a node, then complete the node's saves unless its disk is stalled. Describe the event and each save."""
-        self._tell_event(name, event)
+        self._describe_event(name, event)
         while name not in self.stalled and (server := self.cluster.servers[name]).node and server.saving:
-            self._tell_event(name, lambda: self.cluster.saved(name))
+            self._describe_event(name, lambda: self.cluster.saved(name))
 
-    def _tell_event(self, name: str, event: Callable[[], object]) -> None:
+    def _describe_event(self, name: str, event: Callable[[], object]) -> None:
         """Run `event` on a node, and describe its effects in causal order.
 
         The order is: a change of role or term, the node's decisions, its save, its commit, responses to clients, and sent
@@ -305,7 +305,7 @@ class Stage(StepRunner[Cluster]):
         after = self._facts(name)
         if before is None or after is None:
             if not self.has_table:
-                self._tell(name)
+                self._describe_node(name)
             return
         heard = self.told[told_count:]
         answers = [line for line in heard if line.startswith(f"  {name} tells ")]

@@ -184,11 +184,11 @@ class StepRunner(ABC, Generic[ClusterType]):
         """Reset the cluster to the state that results from running `steps` from the beginning. Produce no output for them."""
 
     @abstractmethod
-    def _hand_in(self, envelope: Any) -> None:
+    def _deliver_and_describe(self, envelope: Any) -> None:
         """Deliver a message that was already removed from `cluster.wire`, and describe what its receiver does."""
 
     @abstractmethod
-    def _tell(self, name: str) -> None:
+    def _describe_node(self, name: str) -> None:
         """Describe the state of a node in one line."""
 
     def _flush(self) -> None:
@@ -231,7 +231,7 @@ class StepRunner(ABC, Generic[ClusterType]):
             for envelope in selected:
                 if not self.harm:
                     self._take(envelope)
-                    self._hand_in(envelope)
+                    self._deliver_and_describe(envelope)
 
     def drop(self, *to: str) -> None:
         """Lose what waits: all, for n2, or on n1->n2."""
@@ -243,7 +243,7 @@ class StepRunner(ABC, Generic[ClusterType]):
         """Deliver only the newest message on n1->n2."""
         for envelope in self._waiting_on(link)[-1:]:
             self._take(envelope)
-            self._hand_in(envelope)
+            self._deliver_and_describe(envelope)
 
     def duplicate(self, link: str) -> None:
         """Deliver what waits on n1->n2; copies keep waiting."""
@@ -251,7 +251,7 @@ class StepRunner(ABC, Generic[ClusterType]):
             if not self.harm:
                 self._take(envelope)
                 self.cluster.wire.append(copy(envelope))
-                self._hand_in(envelope)
+                self._deliver_and_describe(envelope)
 
     def partition(self, *nodes: str) -> None:
         """Separate these nodes from the rest until `heal`."""
@@ -280,7 +280,7 @@ class StepRunner(ABC, Generic[ClusterType]):
     def log(self) -> None:
         """Show the nodes, and all that waits."""
         for name in self.cluster.servers:
-            self._tell(name)
+            self._describe_node(name)
         self.told += [f"waiting: {self._text_of(envelope)}" for envelope in self.cluster.wire]
         self._tell_waiting_clients()
 

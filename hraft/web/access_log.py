@@ -20,7 +20,7 @@ from twisted.web.http import datetimeToLogString
 from hraft.errors import printable
 from hraft.http.messages import Request, Response
 from hraft.kv.ranges import TO_THE_LAST
-from hraft.web.noted_writes import NotedWrite
+from hraft.web.logged_writes import LoggedWrite
 from hraft.web.routing import Handler, Route
 
 #: The maximum size of the individual keys that a log line lists for one write. The remaining keys are summarized as
@@ -40,7 +40,7 @@ class Answered(msgspec.Struct, frozen=True):
     response: Response
     seconds: float
     protocol: str
-    writes: Sequence[NotedWrite] = ()
+    writes: Sequence[LoggedWrite] = ()
 
 
 #: A callback that is called in the reactor thread for each answered request.
@@ -73,7 +73,7 @@ def access_log(write: Callable[[str], object], wall: Callable[[], float]) -> Obs
     return log
 
 
-def _fields_of(write: NotedWrite) -> Iterator[str]:
+def _fields_of(write: LoggedWrite) -> Iterator[str]:
     yield f"revision={'unknown' if write.revision is None else write.revision}"
     size_bytes, others = 0, []
     for kind, key, end in write.changes:

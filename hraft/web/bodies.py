@@ -11,6 +11,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from hraft import limits
+from hraft.cooperative_scheduler import Steps, wait_behind_large_jobs
 from hraft.errors import TooManyKeys
 from hraft.http.messages import JSON, Header, Response, headers_of
 from hraft.http.problems import NOT_DONE, Problem
@@ -18,7 +19,6 @@ from hraft.kv.commands import Set, SetMany
 from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.json_input import check_names
 from hraft.kv.records import KeyValue, Record
-from hraft.long_work import Steps, in_turn
 
 #: A large response is rendered in steps, between which the event loop can run. A step ends after this many records or this many
 #: bytes, whichever limit is reached first.
@@ -218,7 +218,7 @@ def record_documents(pairs: Iterable[tuple[bytes, Record]], has_values: bool = T
     for key, record in pairs:
         size_bytes += len(record.value) if has_values else 0
         if size_bytes >= STEP_BYTES:
-            yield from in_turn()
+            yield from wait_behind_large_jobs()
         step.append(record_document(key, record, has_values))
         if len(step) >= STEP_RECORDS_COUNT or size_bytes >= STEP_BYTES:
             encoded.append(msgspec.Raw(encode(step)[1:-1]))

@@ -107,7 +107,7 @@ def description(routes: Iterable[Route]) -> dict[str, Any]:
     ordered = sorted({*types, ProblemDocument}, key=lambda type_: str(type_.__name__))
     _, components = msgspec.json.schema_components(ordered, ref_template=_REF)
     for type_ in _with_members(type_ for route in described for type_ in route.endpoint.responses.values()):
-        components[type_.__name__]["required"] = _always_there(type_)
+        components[type_.__name__]["required"] = _required_fields(type_)
     paths: dict[str, dict[str, Any]] = {}
     for route in described:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route)
@@ -135,7 +135,7 @@ def _with_members(types: Iterable[Any]) -> set[Any]:
     return found
 
 
-def _always_there(type_: Any) -> list[str]:
+def _required_fields(type_: Any) -> list[str]:
     """Return the JSON names of the fields that a Struct always encodes, which are all fields that cannot be UNSET."""
     hints = get_type_hints(type_)
     fields = msgspec.structs.fields(type_)

@@ -78,7 +78,7 @@ class Keys(msgspec.Struct, frozen=True, gc=False):
     access: Access = "read"
 
 
-class OfLease(msgspec.Struct, frozen=True, gc=False):
+class LeaseAccess(msgspec.Struct, frozen=True, gc=False):
     """A lease that a request reads, renews, revokes or attaches to a key.
 
     The user must own the lease, or have access to all keys.
@@ -91,13 +91,13 @@ class OfLease(msgspec.Struct, frozen=True, gc=False):
     shows_keys: bool = False
 
 
-class OfClient(msgspec.Struct, frozen=True, gc=False):
+class SessionAccess(msgspec.Struct, frozen=True, gc=False):
     """A client session that a request uses. The user must own the session."""
 
     client: int
 
 
-Touch: TypeAlias = Keys | OfLease | OfClient
+Touch: TypeAlias = Keys | LeaseAccess | SessionAccess
 #: Requires read access to all keys. Used for responses that reveal all keys, or data that belongs to other users.
 ALL_KEYS: Final = (Keys(b"", TO_THE_LAST),)
 
@@ -112,12 +112,12 @@ def touches_of(command: Command) -> Iterator[Touch]:
         for key, _ in command.pairs:
             yield Keys(key, None, "write")
     elif isinstance(command, RevokeLease):
-        yield OfLease(command.lease)
+        yield LeaseAccess(command.lease)
     elif isinstance(command, CloseSession):
-        yield OfClient(command.client)
+        yield SessionAccess(command.client)
     elif isinstance(command, Once):
         yield from touches_of(command.command)
-        yield OfClient(command.client)
+        yield SessionAccess(command.client)
     elif not isinstance(command, GrantLease | OpenSession | Compact | RaiseRevision | SetUser | RemoveUser):
         raise NotImplementedError(f"what does {type(command).__name__} use?")
 
@@ -131,7 +131,7 @@ def _touches_of(operation: Operation) -> Iterator[Touch]:
     if isinstance(operation, Put):
         yield Keys(operation.key, None, "write")
         if operation.lease:
-            yield OfLease(operation.lease)
+            yield LeaseAccess(operation.lease)
     elif isinstance(operation, Increment):
         yield Keys(operation.key, None, "write")
     elif isinstance(operation, DeleteRange):
@@ -178,15 +178,15 @@ def check_client(client: int, owner: str, user: User) -> None:
         raise forbidden(f"permission denied: client {client} belongs to another user; create a session with POST /v1/sessions")
 
 
-def check_is_over(touch: Touch, index: int) -> None:
+def check_not_future_id(touch: Touch, index: int) -> None:
     """Raise LeaseNotFound or Problem (409) if the id of a lease or session is greater than the log index `index`.
 
     The id of a lease or session is the index of the log entry that creates it, so a client can guess a future id. By the time the
     request is executed, that id could belong to another user. A lower id that is unknown has expired, and needs no protection.
     """
-    if isinstance(touch, OfLease) and touch.lease > index:
+    if isinstance(touch, LeaseAccess) and touch.lease > index:
         raise LeaseNotFound(f"lease {touch.lease} does not exist yet")
-    if isinstance(touch, OfClient) and touch.client > index:
+    if isinstance(touch, SessionAccess) and touch.client > index:
         detail = f"client {touch.client} does not exist yet; create a session with POST /v1/sessions"
         raise Problem(409, "session_expired", detail, outcome=NOT_DONE)
 

@@ -24,6 +24,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from hraft import limits
+from hraft.cooperative_scheduler import Steps
 from hraft.errors import HraftError, NotLeader, OutcomeUnknown
 from hraft.http.messages import Header, Request, Response, header
 from hraft.http.problems import NOT_DONE, Problem, retry_later
@@ -31,7 +32,6 @@ from hraft.http.turns import Scheduler
 from hraft.kv.commands import Command, ExpireLeases, Once, Simple, encode_command
 from hraft.kv.results import LeaseEnded, NotDone, Refused, Result, Written, result_of
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import Steps
 from hraft.net.addresses import url_of
 from hraft.node import Applied, NodeService
 from hraft.node.interface import ReadLevel

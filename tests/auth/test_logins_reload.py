@@ -14,11 +14,11 @@ from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
 from twisted.logger import LogEvent, globalLogPublisher
 
-from hraft.auth.logins import USER_FILE_LOOK_SECONDS, KeptUsers
+from hraft.auth.logins import USER_FILE_POLL_SECONDS, UserFileCache
 from hraft.auth.users import hash_token, line_of
 from hraft.errors import BadUserFile, LoginNeeded
 from hraft.kv.users import User
-from hraft.net.certificates import is_anothers
+from hraft.net.certificates import is_owned_by_other_user
 from tests.support.requirements import needs_posix
 
 ADA = User("ada", "admin", tokens=(hash_token("token-1"),))
@@ -32,7 +32,7 @@ class Edited:
         self.path = path
         self.clock = Clock()
         self.write(b"".join(line_of(user) + b"\n" for user in users))
-        self.kept = KeptUsers(self.clock, str(path), maybeDeferred, maybeDeferred)
+        self.kept = UserFileCache(self.clock, str(path), maybeDeferred, maybeDeferred)
         self.kept.start()
 
     def write(self, data: bytes, mode: int = 0o600) -> None:
@@ -43,7 +43,7 @@ class Edited:
     def wait(self) -> None:
         """Let the node notice a change, and that the file is complete."""
         for _ in range(2):
-            self.clock.advance(USER_FILE_LOOK_SECONDS)
+            self.clock.advance(USER_FILE_POLL_SECONDS)
 
     def knows(self, token: bytes) -> bool:
         try:
@@ -109,7 +109,7 @@ def test_a_file_that_could_not_be_opened_is_read_later(tmp_path: Path, logged: l
     """Otherwise a removed user could log in until the next change of the file."""
     edited = Edited(tmp_path / "users", ADA)
     edited.write(line_of(BOB) + b"\n")
-    with patch("hraft.auth.users.read_ordinary", side_effect=OSError(errno.EMFILE, "Too many open files")):
+    with patch("hraft.auth.users.read_regular_file", side_effect=OSError(errno.EMFILE, "Too many open files")):
         for _ in range(3):
             edited.wait()
     [reason] = errors_in(logged)
@@ -176,7 +176,7 @@ def test_a_file_is_read_when_it_is_complete(tmp_path: Path) -> None:
         for user in (BOB, ADA):
             file.write(line_of(user) + b"\n")
             file.flush()
-            edited.clock.advance(USER_FILE_LOOK_SECONDS)
+            edited.clock.advance(USER_FILE_POLL_SECONDS)
             assert edited.knows(b"token-1") and edited.knows(b"token-2")
     edited.path.write_bytes(line_of(ADA))
     edited.wait()
@@ -201,9 +201,9 @@ def test_file_that_others_can_write_is_not_loaded(tmp_path: Path, logged: list[L
 def test_the_file_must_belong_to_root_or_the_user_of_the_node(tmp_path: Path, logged: list[LogEvent]) -> None:
     """It belongs to root or to the user of the node, as with ssh: its owner can become an admin."""
     with patch("os.geteuid", return_value=1000):
-        assert [False, False, True] == [is_anothers(owner) for owner in (0, 1000, 1001)]
+        assert [False, False, True] == [is_owned_by_other_user(owner) for owner in (0, 1000, 1001)]
     for is_his, count in ((False, 0), (True, 1)):
-        with patch("hraft.auth.logins.is_anothers", return_value=is_his):
+        with patch("hraft.auth.logins.is_owned_by_other_user", return_value=is_his):
             Edited(tmp_path / "users", ADA)
         assert count == sum("another user" in event["log_format"] for event in logged)
 
@@ -216,13 +216,13 @@ def test_a_bad_file_at_the_start(tmp_path: Path) -> None:
         path.write_bytes(data)
         os.chmod(path, mode)
         with pytest.raises(BadUserFile, match=reason):
-            KeptUsers(Clock(), str(path), maybeDeferred, maybeDeferred)
+            UserFileCache(Clock(), str(path), maybeDeferred, maybeDeferred)
     os.mkfifo(tmp_path / "pipe", 0o600)
     with pytest.raises(BadUserFile, match="it is a pipe, a socket or a device; use a regular file"):
         # It would delay the start until it has a writer.
-        KeptUsers(Clock(), str(tmp_path / "pipe"), maybeDeferred, maybeDeferred)
+        UserFileCache(Clock(), str(tmp_path / "pipe"), maybeDeferred, maybeDeferred)
     with pytest.raises(BadUserFile, match="No such file"):
-        KeptUsers(Clock(), str(tmp_path / "none"), maybeDeferred, maybeDeferred)
+        UserFileCache(Clock(), str(tmp_path / "none"), maybeDeferred, maybeDeferred)
 
 
 def test_stop_ends_all_timers(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from hraft import limits
 from hraft.client.errors import Refused, Unavailable
 from hraft.client.watch_stream import CLIENT_WATCH_SILENCE_SECONDS
 from tests.client.client_cases import ClientTestCase
-from tests.support.fake_cluster import Pausable, ReceivedRequest, Response
+from tests.support.fake_cluster import PausableTransport, ReceivedRequest, Response
 
 
 class SlowResponse(Response):
@@ -23,7 +23,7 @@ class SlowResponse(Response):
 
     def deliverBody(self, protocol: Any) -> None:
         self.protocol = protocol
-        self.transport = Pausable()
+        self.transport = PausableTransport()
         protocol.makeConnection(self.transport)
 
 

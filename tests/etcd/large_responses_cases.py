@@ -14,7 +14,7 @@ from hraft.etcd.grpc import GrpcServer
 from hraft.etcd.protobuf import encode, framed
 from hraft.etcd.service import EtcdService
 from tests.support.counted_turns import CallClock
-from tests.support.web_doubles import FakeLeaseClock, FakeNode, Served, post
+from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness, post
 
 ALL = m.RangeRequest(b"k/", b"k0")
 
@@ -23,7 +23,7 @@ ALL = m.RangeRequest(b"k/", b"k0")
 def served():
     node, clock = FakeNode(is_fresh=True), CallClock()
     service = EtcdService(node, FakeLeaseClock(node, clock=clock))
-    return Served(
+    return SiteHarness(
         node=node,
         clock=clock,
         extensions=lambda hub: [EtcdApi(service, hub)],

@@ -13,7 +13,7 @@ from hraft.etcd.service import EtcdService
 from hraft.kv.commands import GrantLease, RevokeLease, encode_command
 from hraft.web.guard import Guard, Hosts
 from tests.support.grpc_cases import GrpcTestCase
-from tests.support.web_doubles import FakeLeaseClock, FakeNode, Served, post
+from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness, post
 
 LOCK, UNLOCK, ELECTION = "/v3lockpb.Lock/Lock", "/v3lockpb.Lock/Unlock", "/v3electionpb.Election/"
 
@@ -42,7 +42,7 @@ class ServicesTestCase(GrpcTestCase):
         self.client.hang_up()
         self.node, self.clock = Node(is_fresh=True), Clock()
         self.service = service = EtcdService(self.node, FakeLeaseClock(self.node, clock=self.clock), self.logins)
-        self.served = Served(
+        self.served = SiteHarness(
             node=self.node,
             clock=self.clock,
             guard=None if self.logins is None else Guard(Hosts(has_users=True), self.logins),

@@ -16,6 +16,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft import limits
+from hraft.cooperative_scheduler import run_to_completion
 from hraft.errors import NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed
 from hraft.etcd.gateway import EtcdApi
 from hraft.etcd.messages import RangeRequest, RangeResponse, SortOrder, SortTarget, to_json
@@ -24,18 +25,17 @@ from hraft.http.messages import Request
 from hraft.http.turns import Scheduler
 from hraft.kv.commands import Put, Set, Transaction
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import at_once
 from hraft.node.health import DISK_FULL, STATE_DIFFERS, Alarm
 from hraft.web.plans import Executor
 from tests.support.web_doubles import (
+    AutoAdvancingClock,
     FakeApplied,
     FakeLeaderHint,
     FakeLeaseClock,
     FakeNode,
     Reply,
-    Served,
+    SiteHarness,
     WireTestCase,
-    WorkingClock,
 )
 
 RECORDED = json.loads(Path(__file__).with_name("responses.json").read_text("utf-8"))
@@ -59,7 +59,7 @@ class EtcdTestCase(WireTestCase):
 
     def setUp(self) -> None:
         node, clock = FakeNode(is_fresh=True), Clock()
-        self.served = Served(
+        self.served = SiteHarness(
             node=node,
             clock=clock,
             extensions=lambda hub: [EtcdApi(EtcdService(node, FakeLeaseClock(node)), hub)],  # type: ignore[arg-type]
@@ -159,7 +159,7 @@ class LargeRangeTests(SynchronousTestCase):
     """Large ranges are read in many turns of the reactor."""
 
     def setUp(self) -> None:
-        self.node, self.clock = FakeNode(is_fresh=True), WorkingClock()
+        self.node, self.clock = FakeNode(is_fresh=True), AutoAdvancingClock()
         for number in range(3000):
             self.node.put(Set(b"%04d" % number, b"%d" % (number % 10)))
         self.service = EtcdService(self.node, FakeLeaseClock(self.node))  # type: ignore[arg-type]
@@ -191,7 +191,7 @@ class LargeRangeTests(SynchronousTestCase):
         encoding = to_json(found)
         next(encoding)
         self.assertEqual([None, b"2999"], [found.kvs[0], found.kvs[-1].key])
-        response = json.loads(at_once(encoding))
+        response = json.loads(run_to_completion(encoding))
         self.assertEqual({"header", "kvs", "count"}, set(response))
         self.assertEqual([b64(f"{number:04}") for number in range(3000)], [kv["key"] for kv in response["kvs"]])
 
@@ -215,7 +215,7 @@ class LargeResponseTests(WireTestCase):
 
     def setUp(self) -> None:
         node, clock = FakeNode(is_fresh=True), Clock()
-        self.served = Served(
+        self.served = SiteHarness(
             node=node,
             clock=clock,
             extensions=lambda hub: [EtcdApi(EtcdService(node, FakeLeaseClock(node)), hub)],  # type: ignore[arg-type]

@@ -16,8 +16,8 @@ from hraft.etcd.grpc import GrpcServer
 from hraft.etcd.protobuf import encode, framed
 from hraft.etcd.service import EtcdService
 from hraft.kv.commands import GrantLease, Put, Transaction, encode_command
-from tests.support.cycles import kept_by_cycles
-from tests.support.web_doubles import FakeLeaseClock, FakeNode, Served, tls
+from tests.support.cycles import cyclic_garbage
+from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness, tls
 
 
 def call(method: str, message: Struct | bytes, is_cancelled: bool = False) -> bytes:
@@ -62,7 +62,7 @@ POINTS = {
 
 
 @pytest.fixture(params=["plain", "TLS"])
-def served(request: pytest.FixtureRequest) -> Iterator[Served]:
+def served(request: pytest.FixtureRequest) -> Iterator[SiteHarness]:
     before, tls["is_used"] = tls["is_used"], request.param == "TLS"
     node: Any = FakeNode(is_fresh=True)
     leases: Any = FakeLeaseClock(node)
@@ -71,11 +71,11 @@ def served(request: pytest.FixtureRequest) -> Iterator[Served]:
         node.put_line(index, encode_command(GrantLease(60), node.feature_level))
     node.put(Transaction((), (Put(b"held/1", b"", HOLDER),)))
     assert node.state_machine.lease(WAITER) is not None
-    yield Served(node=node, clock=leases.clock, http2=lambda api, hub: GrpcServer(api, service, hub))
+    yield SiteHarness(node=node, clock=leases.clock, http2=lambda api, hub: GrpcServer(api, service, hub))
     tls["is_used"] = before
 
 
-def connect_and_hang_up(served: Served, data: bytes) -> None:
+def connect_and_hang_up(served: SiteHarness, data: bytes) -> None:
     client = served.connect()
     served.clients.clear()
     client.send(data)
@@ -93,10 +93,10 @@ def connect_and_hang_up(served: Served, data: bytes) -> None:
 
 @pytest.mark.parametrize("is_answered", [True, False], ids=["answered", "waiting"])
 @pytest.mark.parametrize("point", POINTS)
-def test_released_without_a_garbage_collection(served: Served, point: str, is_answered: bool) -> None:
+def test_released_without_a_garbage_collection(served: SiteHarness, point: str, is_answered: bool) -> None:
     served.node.at_once = served.node.is_fresh = is_answered
     connect_and_hang_up(served, POINTS[point])  # Objects that are created only once exist from now on.
-    kept = kept_by_cycles(lambda: connect_and_hang_up(served, POINTS[point]))
+    kept = cyclic_garbage(lambda: connect_and_hang_up(served, POINTS[point]))
     if (twisted.version.major, twisted.version.minor) < (26, 10):
         # Twisted's own TLS connections refer to themselves there, and a Failure that was raised can do so, too.
         # These cycles must not keep the state of HTTP/2 or of a call.

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from hraft.cooperative_scheduler import run_to_completion
 from hraft.etcd import messages as m
 from hraft.etcd.protobuf import decode, encode, framed, framed_in_steps
 from hraft.kv.commands import Set, SetMany
-from hraft.long_work import at_once
 from tests.etcd.large_responses_cases import ALL, gateway_call, grpc_call, served, transaction
 from tests.support.web_doubles import get
 
@@ -38,7 +38,7 @@ def test_steps_encode_the_same_as_one_call(count, size_bytes):
         ]
         return m.TxnResponse(header, True, operations)
 
-    found, expected = bytes(at_once(framed_in_steps(response(), 2**30))), framed(encode(response()))
+    found, expected = bytes(run_to_completion(framed_in_steps(response(), 2**30))), framed(encode(response()))
     assert (found[:5], decode(m.TxnResponse, found[5:])) == (expected[:5], response())
 
 
@@ -47,7 +47,7 @@ def test_long_lists_of_leases_and_their_keys_are_encoded_in_steps():
     leases = m.LeaseLeasesResponse(header, [m.LeaseStatus(number) for number in range(1, 1000)])
     for response in (leases, m.LeaseResponse(header, 1, 2, 3, [b"%d" % number for number in range(1000)])):
         assert len(list(framed_in_steps(response, 2**30))) > 10
-        assert at_once(framed_in_steps(response, 2**30)) == framed(encode(response))
+        assert run_to_completion(framed_in_steps(response, 2**30)) == framed(encode(response))
 
 
 def test_small_responses_pass_a_large_range(served):

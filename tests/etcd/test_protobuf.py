@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec import Struct
 
+from hraft.cooperative_scheduler import run_to_completion
 from hraft.etcd import messages as m
 from hraft.etcd.protobuf import decode, encode, framed_in_steps
-from hraft.long_work import at_once
 from hraft.web.bodies import STEP_RECORDS_COUNT
 
 HEADER = m.ResponseHeader(2**63 - 1, 5, 300, 2)
@@ -128,8 +128,8 @@ def test_a_large_response_in_steps() -> None:
     expected = encode(response)
     steps = framed_in_steps(response, 10**9)
     next(steps)
-    found = at_once(steps)[5:]
+    found = run_to_completion(steps)[5:]
     assert decode(m.RangeResponse, expected[:0] + found).kvs[-1].key == b"%d" % (3 * STEP_RECORDS_COUNT - 1)
     assert len(expected) == len(found)
     with pytest.raises(m.ResponseTooLarge):
-        at_once(framed_in_steps(m.RangeResponse(HEADER, [KV] * 3 * STEP_RECORDS_COUNT), 1000))
+        run_to_completion(framed_in_steps(m.RangeResponse(HEADER, [KV] * 3 * STEP_RECORDS_COUNT), 1000))

@@ -12,16 +12,16 @@ from twisted.internet.task import Clock
 from hraft import errors
 from hraft.auth.logins import Logins
 from hraft.auth.users import hash_password, hash_token
+from hraft.cooperative_scheduler import run_to_completion as all_steps
 from hraft.etcd import lock_queues, read_transactions
 from hraft.etcd import messages as m
 from hraft.etcd.errors import error_of
-from hraft.etcd.missing_calls import MISSING_CALLS
 from hraft.etcd.read_transactions import ReadTransaction
 from hraft.etcd.service import number_of
+from hraft.etcd.unsupported_calls import MISSING_CALLS
 from hraft.kv.commands import Compact, Delete, RevokeLease, Set, SetMany, encode_command
-from hraft.long_work import at_once as all_steps
 from tests.etcd.services_cases import ELECTION, UNLOCK, LockCase, ServicesTestCase, get
-from tests.support.users_doubles import EVERYBODY, USERS, at_once
+from tests.support.users_doubles import EVERYBODY, USERS, run_to_completion
 from tests.support.web_doubles import FakeApplied, post
 
 EXPIRED = ("2", "mutex: session is expired")
@@ -298,7 +298,7 @@ class ElectionTests(ServicesTestCase):
 
 class UserTests(ServicesTestCase):
     def setUp(self):
-        self.logins = Logins(USERS, at_once, Clock().seconds)
+        self.logins = Logins(USERS, run_to_completion, Clock().seconds)
         super().setUp()
 
     def test_locks(self):

@@ -14,7 +14,7 @@ from hraft.etcd.gateway import EtcdApi
 from hraft.etcd.service import EtcdService
 from hraft.web.guard import Guard, Hosts
 from tests.support.users_doubles import EVERYBODY, USERS, at_once
-from tests.support.web_doubles import FakeLeaseClock, FakeNode, Reply, Served, post
+from tests.support.web_doubles import FakeLeaseClock, FakeNode, Reply, SiteHarness, post
 
 
 def b64(text: str) -> str:
@@ -29,7 +29,7 @@ class UserSite:
         logins = Logins(USERS, at_once, Clock().seconds)
         guard = Guard(Hosts(has_users=True), logins)
         service = EtcdService(node, FakeLeaseClock(node), logins)
-        self.served = Served(node=node, guard=guard, extensions=lambda hub: [EtcdApi(service, hub)])
+        self.served = SiteHarness(node=node, guard=guard, extensions=lambda hub: [EtcdApi(service, hub)])
         node.put_line(1, b'{"op":"lease_grant","ttl_seconds":60,"owner":"web"}')
         node.put_line(2, b'{"op":"txn","then":[{"op":"put","key":"other/a","value":"SECRET","lease":1}]}')
 

@@ -13,7 +13,7 @@ from hraft.etcd.protobuf import encode, framed
 from hraft.etcd.service import EtcdService
 from hraft.web.guard import Guard, Hosts
 from tests.support.counted_turns import CallClock
-from tests.support.web_doubles import FakeLeaseClock, FakeNode, Served
+from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness
 
 COUNT = 200
 
@@ -24,7 +24,7 @@ TURN_SECONDS = 0.025
 def serve(logins=None):
     node, clock = FakeNode(is_fresh=True), CallClock()
     service = EtcdService(node, FakeLeaseClock(node, clock=clock), logins)
-    served = Served(
+    served = SiteHarness(
         node=node,
         clock=clock,
         guard=None if logins is None else Guard(Hosts(has_users=True), logins),

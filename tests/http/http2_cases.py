@@ -11,7 +11,7 @@ from h2.events import ConnectionTerminated, DataReceived, Event
 from hraft.http.http2 import Http2Stream
 from hraft.http.problems import Problem
 from tests.support.site_cases import SiteTestCase
-from tests.support.web_doubles import Served
+from tests.support.web_doubles import SiteHarness
 
 HEAD = ((b":status", b"200"),)
 
@@ -62,7 +62,7 @@ class Http2TestCase(SiteTestCase):
         self.client.hang_up()
         self.begin(self.served)
 
-    def begin(self, served: Served) -> None:
+    def begin(self, served: SiteHarness) -> None:
         served.api.http2 = self.application
         self.client = served.connect()
         self.h2 = H2Connection(H2Configuration(client_side=True, header_encoding=None))

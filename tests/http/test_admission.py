@@ -15,7 +15,7 @@ from hraft.kv.commands import GrantLease
 from hraft.server.memory_limit import MemoryShares
 from tests.support.full_nodes import FullNode
 from tests.support.grpc_cases import GrpcTestCase
-from tests.support.web_doubles import Served
+from tests.support.web_doubles import SiteHarness
 
 READ = b"GET /key/a HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
@@ -34,7 +34,7 @@ def ask(served, request):
 
 @pytest.mark.parametrize("standing", [SERVED, HOLDING])
 def test_a_client_keeps_its_place_for_a_time(standing):
-    served = Served(connections_count=1)
+    served = SiteHarness(connections_count=1)
     first, _ = ask(served, renewal(served) if standing is HOLDING else READ)
     served.clock.advance(KEPT_SECONDS[standing] - 1)
     refusal = ask(served, READ)[1]
@@ -47,7 +47,7 @@ def test_a_client_keeps_its_place_for_a_time(standing):
 
 
 def test_a_full_node_serves_one_renewal_or_check_on_a_new_connection():
-    served = Served(connections_count=1)
+    served = SiteHarness(connections_count=1)
     ask(served, READ)
     for request in (renewal(served), READ.replace(b"/key/a", b"/livez"), READ.replace(b"/key/a", b"/metrics")):
         guest, response = ask(served, request + READ)
@@ -67,7 +67,7 @@ def test_a_full_node_gives_the_monitoring_the_same_status_as_one_with_room(path,
 
 @pytest.mark.parametrize("start", [b"", b"GET /livez HTTP/1.1\r\n"])
 def test_a_guest_cannot_stay(start):
-    served = Served(connections_count=1)
+    served = SiteHarness(connections_count=1)
     ask(served, READ)
     guest = served.connect()
     if start:
@@ -77,7 +77,7 @@ def test_a_guest_cannot_stay(start):
 
 
 def test_a_newcomer_does_not_look_at_all_connections(monkeypatch):
-    served, looks, turn = Served(connections_count=200), [], HttpConnection.turn.fget
+    served, looks, turn = SiteHarness(connections_count=200), [], HttpConnection.turn.fget
     for _ in range(201):
         ask(served, READ)
     monkeypatch.setattr(HttpConnection, "turn", property(lambda connection: looks.append(1) or turn(connection)))
@@ -87,14 +87,14 @@ def test_a_newcomer_does_not_look_at_all_connections(monkeypatch):
 
 
 def test_a_renewal_overtakes_waiting_requests():
-    served = Served()
+    served = SiteHarness()
     served.site.scheduler.spend(1)
     assert ask(served, READ)[1] == b""
     assert b"200 OK" in ask(served, renewal(served))[1]
 
 
 def test_the_end_of_leases_waits_for_the_queue_of_renewals():
-    served, seen = Served(), []
+    served, seen = SiteHarness(), []
     served.site.after_renewals(lambda: seen.append(client.received()))
     served.site.renewals.spend(1)
     client, response = ask(served, renewal(served))
@@ -104,7 +104,7 @@ def test_the_end_of_leases_waits_for_the_queue_of_renewals():
 
 
 def test_only_a_batch_of_renewals_comes_first():
-    renewals = Served().site.admission.renewals
+    renewals = SiteHarness().site.admission.renewals
     assert renewals.match(b"POST /v1/batch HTTP/1.1\r\nHost: a\r\nPriority: u=0\r\n")
     assert not renewals.match(b"POST /v1/batch HTTP/1.1\r\nHost: a\r\n")
     assert not renewals.match(b"POST /v1/leases HTTP/1.1\r\n")
@@ -116,7 +116,7 @@ def test_the_limit_follows_the_files_and_the_memory():
 
 
 def test_with_many_connections_smaller_requests_count_for_the_memory():
-    served = Served()
+    served = SiteHarness()
     client, memory = served.connect(), served.site.memory
     memory.share_among(16_000)
     client.send(
@@ -126,7 +126,7 @@ def test_with_many_connections_smaller_requests_count_for_the_memory():
 
 
 def test_among_many_clients_only_regular_renewals_wait_for_others():
-    served = Served()
+    served = SiteHarness()
     request, client = renewal(served), [ask(served, READ)[0] for _ in range(GATHERING_COUNT)][-1]
     served.clock.advance(5)
     client.send(request)
@@ -139,7 +139,7 @@ def test_among_many_clients_only_regular_renewals_wait_for_others():
 
 
 def test_the_end_of_leases_waits_for_gathered_renewals():
-    served, seen = Served(), []
+    served, seen = SiteHarness(), []
     request, client = renewal(served), [ask(served, READ)[0] for _ in range(GATHERING_COUNT)][-1]
     served.clock.advance(5)
     client.send(request)
@@ -149,7 +149,7 @@ def test_the_end_of_leases_waits_for_gathered_renewals():
 
 
 def test_a_full_node_says_so_once_a_minute():
-    served = Served(connections_count=0)
+    served = SiteHarness(connections_count=0)
     with capturedLogs() as events:
         for _ in range(100):
             ask(served, READ)

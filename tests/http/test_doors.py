@@ -39,7 +39,7 @@ from hraft.web.admin.top import Sample
 from hraft.web.guard import Guard, Hosts
 from tests.support.klein_application import application
 from tests.support.users_doubles import EVERYBODY, USERS, at_once, basic
-from tests.support.web_doubles import FakeLeaseClock, FakeNode, Served, get, post
+from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness, get, post
 
 PATHS = {"Watch/Watch": "watch", **{call.name: call.paths[0] for call in CALLS if call.paths}}
 LARGE = b"x" * 1_000_000
@@ -58,7 +58,7 @@ class Door:
         etcd = EtcdService(self.node, FakeLeaseClock(self.node), logins)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(limits, "WATCHERS_COUNT", 6)
-            self.served = Served(
+            self.served = SiteHarness(
                 node=self.node,
                 clock=self.clock,
                 guard=Guard(Hosts(has_users=True), logins),
@@ -549,7 +549,7 @@ def test_a_chunked_login_in_several_packets() -> None:
 
 def test_waiting_pages_hold_no_large_values() -> None:
     """Responses are rendered one after the other, and only complete ones are counted."""
-    served = Served(node=FakeNode(is_fresh=True))
+    served = SiteHarness(node=FakeNode(is_fresh=True))
     served.node.put(SetMany(tuple((key, b"\1" * 100_000) for key in (b"a", b"b", b"c"))))
     rendered, client = [], served.connect()
     client.transport.is_slow_to_send = True
@@ -563,7 +563,7 @@ def test_waiting_pages_hold_no_large_values() -> None:
 
 def test_a_client_that_closes_its_half() -> None:
     """It gets the responses to its complete requests. A watch ends, because the client may be gone."""
-    served = Served(node=FakeNode(is_fresh=True, at_once=False))
+    served = SiteHarness(node=FakeNode(is_fresh=True, at_once=False))
     writer, idle, watcher, late = (served.connect() for _ in range(4))
     watcher.send(get("/v1/watch?prefix="))
     writer.send(post(b'{"a":"b"}') + get("/key/a") + b"GET /")
@@ -581,7 +581,7 @@ def test_a_client_that_closes_its_half() -> None:
 
 def test_a_client_that_may_be_gone_makes_room() -> None:
     """It gets no error, because its write may still take effect."""
-    served = Served(node=FakeNode(at_once=False), connections_count=1)
+    served = SiteHarness(node=FakeNode(at_once=False), connections_count=1)
     first = served.connect()
     first.send(post(b'{"a":"b"}'))
     first.protocol.readConnectionLost()
@@ -593,7 +593,7 @@ def test_a_client_that_may_be_gone_makes_room() -> None:
 @pytest_twisted.ensureDeferred
 async def test_a_half_closed_socket() -> None:
     """The read is answered only after the node has seen the end of the data."""
-    served = Served()
+    served = SiteHarness()
     port = reactor.listenTCP(0, served.site, interface="127.0.0.1")
     client = AccumulatingProtocol()
     closed = client.closedDeferred = Deferred()

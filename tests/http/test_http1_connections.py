@@ -29,7 +29,7 @@ from hraft.kv.results import Written
 from hraft.net.sockets import UNSENT_BYTES
 from tests.support import certificates
 from tests.support.requirements import needs
-from tests.support.web_doubles import Client, FakeApplied, Served, get, post
+from tests.support.web_doubles import Client, FakeApplied, SiteHarness, get, post
 
 
 class _Socket(StringTransport, tcp.Connection):
@@ -67,7 +67,7 @@ class _Socket(StringTransport, tcp.Connection):
 class SendingTests(SynchronousTestCase):
     def test_answers_leave_at_once_and_together(self) -> None:
         """Responses are sent without waiting for the reactor, and those to pipelined requests share one send."""
-        served = Served()
+        served = SiteHarness()
         connection, socket = served.site.buildProtocol(None), _Socket()
         connection.makeConnection(socket)
         connection.dataReceived(post(b'{"a":"b"}') * 3 + get("/key/a") * 2)
@@ -82,14 +82,14 @@ class SendingTests(SynchronousTestCase):
     @needs("linux", sys.platform == "linux", "TCP_NOTSENT_LOWAT has the number 25 only on Linux")
     def test_the_kernel_takes_little_that_it_cannot_send(self) -> None:
         """Megabytes in its buffer would hide that a slow client reads."""
-        connection, socket = Served().site.buildProtocol(None), _Socket()
+        connection, socket = SiteHarness().site.buildProtocol(None), _Socket()
         connection.makeConnection(socket)
         self.assertEqual({(sockets.IPPROTO_TCP, 25): UNSENT_BYTES}, socket.options)
         connection.connectionLost(Failure(ConnectionDone()))
 
     def test_a_full_socket_is_left_alone(self) -> None:
         """While the socket is full, responses stay in the buffer, and further requests are not answered."""
-        served = Served()
+        served = SiteHarness()
         connection, socket = served.site.buildProtocol(None), _Socket()
         socket.is_full = True
         connection.makeConnection(socket)
@@ -103,7 +103,7 @@ class SendingTests(SynchronousTestCase):
 
     def test_large_answers_do_not_gather(self) -> None:
         """If a client pipelines many large reads and reads nothing, the node buffers only one response."""
-        served = Served()
+        served = SiteHarness()
         served.node.put(Set(b"large", bytes(100_000)))
         connection, socket = served.site.buildProtocol(None), _Socket()
         socket.is_full = True
@@ -116,7 +116,7 @@ class SendingTests(SynchronousTestCase):
 class DateTests(SynchronousTestCase):
     def test_the_date_is_formatted_once_a_second(self) -> None:
         """Not for each answer, and not once for ever."""
-        served, dates = Served(), []
+        served, dates = SiteHarness(), []
         client = served.connect()
         with patch("hraft.http.http1.datetimeToString", side_effect=[b"first", b"second"]):
             for seconds in (7.25, 0.5, 0.25):
@@ -129,7 +129,7 @@ class DateTests(SynchronousTestCase):
 class BeginningTests(SynchronousTestCase):
     def test_a_connection_from_before_the_api(self) -> None:
         """It stays, also with half a request, and finds the API as soon as there is one."""
-        served = Served()
+        served = SiteHarness()
         before: Any = SimpleNamespace(
             cluster=b"", resource=SimpleNamespace(respond=lambda request: Response(503)), check_head=lambda *_: None
         )
@@ -151,7 +151,7 @@ class BeginningTests(SynchronousTestCase):
 class TlsTests(SynchronousTestCase):
     def test_tls_of_twisted(self) -> None:
         """TLS is a transport like another, also where Twisted does it."""
-        served = Served()
+        served = SiteHarness()
         made = certificates.node("node0")
         certificate = PrivateCertificate.loadPEM(Path(made.certificate).read_bytes() + Path(made.key).read_bytes())
         ends = [

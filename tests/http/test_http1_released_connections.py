@@ -9,8 +9,8 @@ import pytest
 import twisted
 from hraft import limits
 from hraft.kv.commands import Set
-from tests.support.cycles import kept_by_cycles
-from tests.support.web_doubles import Served, get, post, tls
+from tests.support.cycles import cyclic_garbage
+from tests.support.web_doubles import SiteHarness, get, post, tls
 
 LARGE = b"x" * 100_000
 POINTS = {
@@ -35,16 +35,16 @@ POINTS = {
 
 
 @pytest.fixture(params=["plain", "TLS"])
-def served(request: pytest.FixtureRequest) -> Iterator[Served]:
+def served(request: pytest.FixtureRequest) -> Iterator[SiteHarness]:
     """A site that is used in one of the ways that a node's is."""
     before, tls["is_used"] = tls["is_used"], request.param == "TLS"
-    served = Served()
+    served = SiteHarness()
     served.node.put(Set(b"large", LARGE))
     yield served
     tls["is_used"] = before
 
 
-def connect_and_hang_up(served: Served, data: bytes) -> None:
+def connect_and_hang_up(served: SiteHarness, data: bytes) -> None:
     """One client, as a real transport treats it: one that is lost forgets its protocol and its producer."""
     client = served.connect()
     served.clients.clear()
@@ -64,16 +64,16 @@ def connect_and_hang_up(served: Served, data: bytes) -> None:
 
 
 @pytest.mark.parametrize("point", POINTS)
-def test_released_without_a_garbage_collection(served: Served, point: str) -> None:
+def test_released_without_a_garbage_collection(served: SiteHarness, point: str) -> None:
     """1,500 connections that ended in the middle of a body would occupy 1.4 GiB."""
     served.node.at_once = False
     connect_and_hang_up(served, POINTS[point])  # Objects that are created only once exist from now on.
-    kept = kept_by_cycles(lambda: connect_and_hang_up(served, POINTS[point]))
+    kept = cyclic_garbage(lambda: connect_and_hang_up(served, POINTS[point]))
     allowed: set[str] = set()
     if (twisted.version.major, twisted.version.minor) < (26, 10):
         # Twisted's own TLS connections refer to themselves there, and leave memory to the garbage collection.
         # They keep their factory and its share of a turn, which these tests create for each client.
-        allowed = {name for name in kept if name.startswith("hraft.net.tls_connection.")} | {"hraft.turn_share.TurnShare"}
+        allowed = {name for name in kept if name.startswith("hraft.net.tls_connection.")} | {"hraft.time_budget.TimeBudget"}
         if tls["is_used"]:
             allowed |= {name for name in kept if not name.startswith("hraft.")} - {"large data"}
     assert kept <= allowed

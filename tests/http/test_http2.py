@@ -14,7 +14,7 @@ from hraft import limits
 from hraft.http import http2
 from hraft.http.turns import SLICE_SECONDS
 from tests.http.http2_cases import HEAD, REQUEST, TRAILERS, Http2TestCase, WindowCase
-from tests.support.web_doubles import Client, Served, WorkingClock, get
+from tests.support.web_doubles import AutoAdvancingClock, Client, SiteHarness, get
 
 
 class ConnectionTests(Http2TestCase):
@@ -401,8 +401,8 @@ class LimitTests(Http2TestCase):
 
     def test_small_frames_take_turns_with_other_clients(self) -> None:
         """A read of 64 KiB can contain thousands of frames."""
-        clock = WorkingClock()
-        served = Served(connections_count=3, clock=clock)
+        clock = AutoAdvancingClock()
+        served = SiteHarness(connections_count=3, clock=clock)
         self.begin(served)
         self.client.send(self.h2.data_to_send())
         clock.turn()

@@ -13,15 +13,15 @@ from hraft.http.http1 import ANSWER_PORTION_BYTES, ANSWER_PORTIONS_COUNT, REFUSE
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.kv.commands import Set
 from tests.support.users_doubles import EVERYBODY, GuardedSite
-from tests.support.web_doubles import Client, Served, get, post
+from tests.support.web_doubles import Client, SiteHarness, get, post
 
 LARGE = b"x" * 1_000_000
 
 
 @pytest.fixture
-def served() -> Iterator[Served]:
+def served() -> Iterator[SiteHarness]:
     """A node whose clients may make it keep four large bodies or answers."""
-    served = Served()
+    served = SiteHarness()
     served.site.memory.limit_bytes = 4_100_000
     served.node.is_fresh = True
     served.node.put(Set(b"large", LARGE))
@@ -38,7 +38,7 @@ def status_and_code(client: Client) -> tuple[int, str]:
     return int(head[:3]), body.partition(b'"code":"')[2].partition(b'"')[0].decode()
 
 
-def connected(served: Served, data: bytes, is_reading: bool = True) -> Client:
+def connected(served: SiteHarness, data: bytes, is_reading: bool = True) -> Client:
     client = served.connect()
     client.transport.is_slow_to_send = not is_reading
     for start in range(0, len(data), 65536):  # As a real transport hands it in.
@@ -46,7 +46,7 @@ def connected(served: Served, data: bytes, is_reading: bool = True) -> Client:
     return client
 
 
-def test_partial_bodies(served: Served) -> None:
+def test_partial_bodies(served: SiteHarness) -> None:
     """Small requests continue, and large ones resume when a client has disconnected."""
     slow = [connected(served, post(LARGE)[:-1]) for _ in range(4)]
     assert status_and_code(connected(served, post(LARGE)[:-1])) == (503, "memory_full")
@@ -55,7 +55,7 @@ def test_partial_bodies(served: Served) -> None:
     assert status_and_code(connected(served, post(b'{"a":"%b"}' % LARGE))) == (200, "")
 
 
-def test_unread_answers(served: Served) -> None:
+def test_unread_answers(served: SiteHarness) -> None:
     """A client that reads gets all of a large answer, one that does not is counted, and small answers are not refused."""
     slow = [connected(served, get("/v1/kv/large"), is_reading=False) for _ in range(4)]
     refused = connected(served, get("/v1/kv/large") + get("/v1/kv/missing"), is_reading=False)
@@ -70,7 +70,7 @@ def test_unread_answers(served: Served) -> None:
 
 def test_a_client_that_reads_fast_does_not_stop_the_others() -> None:
     """Its transport is never full, but it gets a very large response in several turns; its next request waits until then."""
-    served = Served()
+    served = SiteHarness()
     served.node.put(Set(b"large", LARGE * 9))
     for is_patient in (True, False):
         client = connected(served, get("/key/large") + get("/key/missing"))
@@ -88,7 +88,7 @@ def test_a_client_that_reads_fast_does_not_stop_the_others() -> None:
         assert not served.clock.getDelayedCalls()
 
 
-def test_an_unread_answer_to_a_write(served: Served) -> None:
+def test_an_unread_answer_to_a_write(served: SiteHarness) -> None:
     """The write was done, so the response must not invite a retry."""
     for _ in range(4):
         connected(served, get("/v1/kv/large"), is_reading=False)
@@ -98,7 +98,7 @@ def test_an_unread_answer_to_a_write(served: Served) -> None:
     assert record is not None and record.value == b"new"
 
 
-def test_messages_for_slow_watchers(served: Served) -> None:
+def test_messages_for_slow_watchers(served: SiteHarness) -> None:
     """Watchers share one copy of a message. A watcher that exceeds the memory budget is disconnected, and can resume."""
     watch = get("/v1/watch?level=stale&prefix=")
     slow = [connected(served, watch, is_reading=False) for _ in range(20)]

@@ -31,19 +31,19 @@ from hraft.http.site import HttpSite, MountedResource
 from hraft.kv.commands import Set
 from hraft.web.startup import StartupApi
 from tests.support.klein_application import application
-from tests.support.web_doubles import Client, FakeLeaderHint, FakeLeaseClock, FakeNode, Served, get, post
+from tests.support.web_doubles import Client, FakeLeaderHint, FakeLeaseClock, FakeNode, SiteHarness, get, post
 
 
-def node(clock: Any = None) -> Served:
+def node(clock: Any = None) -> SiteHarness:
     """Return a node that answers at once, also clients of etcd."""
     fake = FakeNode(is_fresh=True)
     etcd = EtcdService(fake, FakeLeaseClock(fake))
-    return Served(
+    return SiteHarness(
         node=fake, clock=clock, extensions=lambda hub: [EtcdApi(etcd, hub)], http2=lambda api, hub: GrpcServer(api, etcd, hub)
     )
 
 
-def mounted(served: Served) -> Client:
+def mounted(served: SiteHarness) -> Client:
     return Client(application(served.site))
 
 
@@ -275,7 +275,7 @@ def test_each_message_of_an_etcd_watch_is_one_chunk() -> None:
 
 def test_a_client_of_a_site_that_disconnects() -> None:
     """Its read stops waiting for the leader."""
-    served = Served()
+    served = SiteHarness()
     client = mounted(served)
     client.send(get("/store/v1/kv/a"))
     client.hang_up()

@@ -20,9 +20,9 @@ from hraft.http.http1 import (
 from hraft.kv.commands import Set
 from hraft.kv.results import Written
 from hraft.server.security import TLS_PROTOCOLS
-from hraft.turn_share import REQUESTS_TURN_SECONDS
+from hraft.time_budget import REQUESTS_TURN_SECONDS
 from tests.support.site_cases import SiteTestCase
-from tests.support.web_doubles import FakeApplied, Served, WorkingClock, get, post
+from tests.support.web_doubles import AutoAdvancingClock, FakeApplied, SiteHarness, get, post
 
 LIMIT = limits.REQUEST_BODY_BYTES
 CHUNKED = b"POST /key HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -391,7 +391,7 @@ class ConnectionLimitTests(SiteTestCase):
         """A pool of connections that are used now and then, while slow and silent strangers come and come."""
         for way in (get("/status"), get("/status", "Upgrade: h2c")):
             with self.subTest(way):
-                served = Served(connections_count=3)
+                served = SiteHarness(connections_count=3)
                 known = served.connect()
                 known.send(way)
                 known.received()
@@ -409,7 +409,7 @@ class ConnectionLimitTests(SiteTestCase):
         """Not the one that connected first, which may be the busiest of all."""
         for way in (get("/status"), get("/status", "Upgrade: h2c")):
             with self.subTest(way):
-                served = Served(connections_count=3)
+                served = SiteHarness(connections_count=3)
                 clients = [served.connect() for _ in range(3)]
                 for client in (*clients, clients[0]):
                     served.clock.advance(1)
@@ -574,7 +574,7 @@ class DrainTests(SiteTestCase):
         """What it sends is on its way already: a connection that is closed at once would meet it with a reset."""
         for request in (get("/status"), post(b'{"a":"b"}'), post(b'{"a":"b"}')[:-1]):
             with self.subTest(request):
-                served = Served()
+                served = SiteHarness()
                 client = served.connect()
                 served.clock.advance(0.9 * HTTP_GRACE_SECONDS)
                 drained = served.site.drained()
@@ -645,9 +645,9 @@ class QuietTests(SiteTestCase):
         """
         counts = []
         for step_seconds in (PIPELINED_SECONDS / 100, PIPELINED_SECONDS / 20):
-            clock = WorkingClock()
+            clock = AutoAdvancingClock()
             clock.step_seconds = step_seconds
-            served = Served(connections_count=3, clock=clock)
+            served = SiteHarness(connections_count=3, clock=clock)
             client = served.connect()
             client.send(get("/status") * 1_000)
             counts.append(client.received().count(b"HTTP/1.1 200 OK"))
@@ -675,8 +675,8 @@ class QuietTests(SiteTestCase):
     @pytest.mark.scenario("O4")
     def test_a_new_turn_sends_nothing_to_a_client_that_does_not_read(self) -> None:
         """Its requests wait until it has read what is there."""
-        clock = WorkingClock()
-        served = Served(connections_count=3, clock=clock)
+        clock = AutoAdvancingClock()
+        served = SiteHarness(connections_count=3, clock=clock)
         served.node.put(Set(b"k", b"x" * 33_000))
         client = served.connect()
         client.transport.is_slow_to_send = True

@@ -13,6 +13,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraft import limits
+from hraft.cooperative_scheduler import Steps
 from hraft.errors import ProposalDropped
 from hraft.http.messages import DONE, Request, Response
 from hraft.http.turns import (
@@ -26,19 +27,18 @@ from hraft.http.turns import (
     estimated_microseconds,
 )
 from hraft.kv.commands import Set, SetMany
-from hraft.long_work import Steps
 from hraft.net.tls_connection import TLS_QUEUE_SECONDS, Secured
-from hraft.turn_share import CATCH_UP_TURN_SECONDS, REQUESTS_TURN_SECONDS, SLICE_SECONDS, TLS_TURN_SECONDS, WATCH_TURN_SECONDS
+from hraft.time_budget import CATCH_UP_TURN_SECONDS, REQUESTS_TURN_SECONDS, SLICE_SECONDS, TLS_TURN_SECONDS, WATCH_TURN_SECONDS
 from hraft.web.store.watch_hub import WATCH_ROUND_EVENTS_COUNT
 from tests.support import certificates
-from tests.support.watch_doubles import TurningClock
-from tests.support.web_doubles import Client, Served, TlsClient, WorkingClock, get, post
+from tests.support.watch_doubles import SteppingClock
+from tests.support.web_doubles import AutoAdvancingClock, Client, SiteHarness, TlsClient, get, post
 
 
 @pytest.fixture
-def served() -> Served:
+def served() -> SiteHarness:
     """A node with 1,000 keys, for which time passes while it works."""
-    served = Served(clock=WorkingClock())
+    served = SiteHarness(clock=AutoAdvancingClock())
     served.node.is_fresh = True
     served.node.put(SetMany(tuple((b"key-%04d" % number, b"value") for number in range(1000))))
     return served
@@ -48,7 +48,7 @@ def statuses(client: Client) -> list[int]:
     return [int(part[:3]) for part in client.transport.value().split(b"HTTP/1.1 ")[1:]]
 
 
-def turns_until_answered(served: Served, *clients: Client) -> list[float]:
+def turns_until_answered(served: SiteHarness, *clients: Client) -> list[float]:
     """How long each turn takes until all these clients have an answer."""
     turns = []
     while not all(map(statuses, clients)):
@@ -57,7 +57,7 @@ def turns_until_answered(served: Served, *clients: Client) -> list[float]:
     return turns
 
 
-def test_large_pages_are_rendered_in_slices(served: Served) -> None:
+def test_large_pages_are_rendered_in_slices(served: SiteHarness) -> None:
     """Three clients that read pages of 10,000 keys must not depose the leader."""
     clients = [served.connect() for _ in range(3)]
     for client in clients:
@@ -67,7 +67,7 @@ def test_large_pages_are_rendered_in_slices(served: Served) -> None:
     assert max(turns) < 2 * SLICE_SECONDS + REQUESTS_TURN_SECONDS
 
 
-def test_large_answers_to_transactions_are_rendered_in_slices(served: Served) -> None:
+def test_large_answers_to_transactions_are_rendered_in_slices(served: SiteHarness) -> None:
     """They have what was read, or what was deleted."""
     client = served.connect()
     client.send(post(b'{"then":[{"get":{"prefix":"key-"}},{"delete":{"prefix":"key-","prev":true}}]}', path="/v1/txn"))
@@ -83,7 +83,7 @@ def test_large_answers_to_transactions_are_rendered_in_slices(served: Served) ->
     ("path", "encoder"),
     [("/v1/kv/large", "hraft.web.store.kv.record_document"), ("/key/large?level=linearizable", "hraft.web.store.hraftd.go_json")],
 )
-def test_reads_of_a_large_value_share_turns(served: Served, path: str, encoder: str) -> None:
+def test_reads_of_a_large_value_share_turns(served: SiteHarness, path: str, encoder: str) -> None:
     """One heartbeat response can answer many of them. Encoding a value of 1.5 MiB takes some milliseconds."""
     served.node.put(Set(b"large", b"x" * 100_000))
     served.node.is_fresh = False
@@ -103,7 +103,7 @@ def test_reads_of_a_large_value_share_turns(served: Served, path: str, encoder: 
         assert path.startswith("/key") or b"X-Hraft-Revision: 2\r\n" in client.transport.value()
 
 
-def test_small_requests_overtake_large_pages(served: Served) -> None:
+def test_small_requests_overtake_large_pages(served: SiteHarness) -> None:
     """They do not wait for what others read."""
     large, small = served.connect(), served.connect()
     large.send(get("/v1/kv?limit=1000"))
@@ -111,7 +111,7 @@ def test_small_requests_overtake_large_pages(served: Served) -> None:
     assert ([], [200]) == (statuses(large), statuses(small))
 
 
-def test_a_page_is_of_one_moment(served: Served) -> None:
+def test_a_page_is_of_one_moment(served: SiteHarness) -> None:
     """Whatever changes while it is rendered: small values, large ones, and keys that come and go."""
     large_value = b"x" * 1_000
     for number in range(0, 1000, 100):
@@ -134,7 +134,7 @@ def test_a_page_is_of_one_moment(served: Served) -> None:
     assert expected == [record["value"] for record in page["kvs"]]
 
 
-def test_a_client_that_hangs_up_is_not_rendered_for(served: Served) -> None:
+def test_a_client_that_hangs_up_is_not_rendered_for(served: SiteHarness) -> None:
     """Nor does anything wait behind it."""
     gone, waiting = served.connect(), served.connect()
     gone.send(get("/v1/kv?limit=1000"))
@@ -146,7 +146,7 @@ def test_a_client_that_hangs_up_is_not_rendered_for(served: Served) -> None:
     assert served.site.scheduler.long_work.jobs_count == 0
 
 
-def test_many_connections_share_a_turn(served: Served) -> None:
+def test_many_connections_share_a_turn(served: SiteHarness) -> None:
     """Twisted serves all ready connections in one turn of the reactor, however many there are."""
     clients = [served.connect() for _ in range(300)]
     for client in clients:
@@ -158,7 +158,7 @@ def test_many_connections_share_a_turn(served: Served) -> None:
     assert all(statuses(client) == [200] for client in clients)
 
 
-def test_answers_that_become_ready_together_share_turns(served: Served) -> None:
+def test_answers_that_become_ready_together_share_turns(served: SiteHarness) -> None:
     """One heartbeat may confirm the reads of all clients."""
     served.node.is_fresh = False
     clients = [served.connect() for _ in range(300)]
@@ -173,7 +173,7 @@ def test_answers_that_become_ready_together_share_turns(served: Served) -> None:
 
 def test_responses_of_one_turn_are_sent_together() -> None:
     """A client that has disconnected meanwhile does not matter, and a single client does not wait for the end of the turn."""
-    served = Served()
+    served = SiteHarness()
     served.site.scheduler.immediate_count = 0
     clients = [served.connect() for _ in range(3)]
 
@@ -193,7 +193,7 @@ def test_responses_of_one_turn_are_sent_together() -> None:
     assert answers_of_one_turn() == ([[200, 200, 200]], [[200, 200, 200]])
 
 
-def batching_clients(served: Served) -> list[Client]:
+def batching_clients(served: SiteHarness) -> list[Client]:
     """Return clients that were answered in the same turn."""
     served.site.scheduler.immediate_count = 0
     clients = [served.connect() for _ in range(BATCH_COUNT)]
@@ -205,7 +205,7 @@ def batching_clients(served: Served) -> list[Client]:
 
 def test_requests_of_many_clients_are_answered_after_all_were_received() -> None:
     """When a single client is left, its requests do not wait for the end of the turn."""
-    served = Served()
+    served = SiteHarness()
     clients = batching_clients(served)
     for client in clients:
         client.send(get("/v1/kv/a"))
@@ -221,7 +221,7 @@ def test_requests_of_many_clients_are_answered_after_all_were_received() -> None
 
 def test_a_request_in_a_batch_may_arrive_in_parts_and_times_out() -> None:
     """Waiting for the end of a turn changes neither the order of data nor the timeout."""
-    served = Served()
+    served = SiteHarness()
     complete, incomplete, *_ = batching_clients(served)
     request = get("/key/a")
     complete.send(request[:9])
@@ -234,7 +234,7 @@ def test_a_request_in_a_batch_may_arrive_in_parts_and_times_out() -> None:
 
 def test_a_defect_in_a_batch_closes_only_its_connection() -> None:
     """Otherwise, its client would wait for ever."""
-    served = Served()
+    served = SiteHarness()
     failing, other, *_ = batching_clients(served)
     failing.send(get("/key/a"))
     other.send(get("/key/a"))
@@ -280,7 +280,7 @@ def test_an_error_in_a_rendering() -> None:
 
 def test_many_tls_handshakes_share_turns() -> None:
     """All clients may connect at once, for instance when a node has come back."""
-    served = Served(clock=WorkingClock())
+    served = SiteHarness(clock=AutoAdvancingClock())
     secured = Secured(served.site, certificates.server(certificates.node("localhost")), served.clock)
     clients = [TlsClient(served.site, secured) for _ in range(60)]
     assert 0 < sum(client.is_shaken for client in clients) < 40
@@ -289,7 +289,7 @@ def test_many_tls_handshakes_share_turns() -> None:
         turns.append(served.clock.turn())
         for client in clients:
             if not client.is_shaken:
-                client.shake_hands()
+                client.continue_handshake()
         assert len(turns) < 1000, "no end"
     for client in clients:
         client.send(get("/status"))
@@ -301,7 +301,7 @@ def test_many_tls_handshakes_share_turns() -> None:
 
 def test_new_handshakes_step_back_for_requests() -> None:
     def begun_count(is_busy):
-        served = Served(clock=WorkingClock())
+        served = SiteHarness(clock=AutoAdvancingClock())
         secured = Secured(served.site, context, served.clock, is_busy=lambda: is_busy)
         return sum(TlsClient(served.site, secured).is_shaken for _ in range(15))
 
@@ -310,7 +310,7 @@ def test_new_handshakes_step_back_for_requests() -> None:
 
 
 def test_a_handshake_that_has_waited_too_long_is_dropped() -> None:
-    served = Served()
+    served = SiteHarness()
     secured = Secured(served.site, certificates.server(certificates.node("localhost")), served.clock)
     secured._new.spend(1)
     client = TlsClient(served.site, secured)
@@ -327,7 +327,7 @@ def events_of(client: Client) -> list[tuple[int, list[str]]]:
     return [(line["revision"], [event["key"] for event in line["events"]]) for line in lines if line["type"] == "change"]
 
 
-def test_watchers_receive_large_changes_in_slices(served: Served) -> None:
+def test_watchers_receive_large_changes_in_slices(served: SiteHarness) -> None:
     """Each watcher gets every change once and in order, whether it is up to date, starts meanwhile, or starts in the past."""
 
     def watch(query: str) -> Client:
@@ -366,7 +366,7 @@ class Started:
     """Collects what has started, and answers when told."""
 
     def __init__(self) -> None:
-        self.clock = TurningClock()
+        self.clock = SteppingClock()
         self.queue = LargeRequests(Scheduler(self.clock))
         self.answers: list[Deferred[Response]] = []
         self.outcomes: list[Any] = []
@@ -455,7 +455,7 @@ def test_after_a_long_wait_nothing_is_done() -> None:
 @pytest.mark.scenario("X2")
 def test_small_writes_do_not_wait_for_large_ones() -> None:
     """The whole way over HTTP, with a node that does not answer yet."""
-    served = Served()
+    served = SiteHarness()
     served.node.at_once = False
     body = json.dumps({f"key-{number}": "v" for number in range(limits.SET_KEYS_COUNT)}).encode()
     for _ in range(3):

@@ -4,11 +4,11 @@ from random import Random
 
 import pytest
 
+from hraft.cooperative_scheduler import run_to_completion
 from hraft.kv import history
 from hraft.kv.commands import Compact, DeleteRange, Set, SetMany, Transaction, encode_command, is_within
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
-from hraft.long_work import at_once
 
 KEYS = [b"%02d" % number for number in range(30)]
 
@@ -102,4 +102,4 @@ def test_gets_of_a_changed_key_share_one_scan(store):
 
 def test_a_range_is_found_in_steps(store):
     assert len(list(store.range_at(1, b"", b""))) == 20_000 // history.STEP_EVENTS_COUNT
-    assert at_once(store.range_at(1, b"", b""))[1] == 2
+    assert run_to_completion(store.range_at(1, b"", b""))[1] == 2

@@ -17,12 +17,12 @@ require("pydantic_settings", find_spec("pydantic_settings"), 'pip install -e ".[
 
 from tests.support.drawn_settings import (  # noqa: E402
     IMPORTS,
+    check_overrides,
     files,
     from_file,
     from_store,
     is_same,
     judge,
-    judge_overrides,
     overridden_documents,
 )
 
@@ -36,7 +36,7 @@ def test_a_file_gives_the_same_instance_or_a_message(file):
 @settings(max_examples=150)
 @given(overridden_documents())
 def test_a_key_overrides_one_value_of_a_json_key_at_any_depth(example):
-    judge_overrides(*example)
+    check_overrides(*example)
 
 
 EVERYWHERE = ['""', '" "', '"a"', '"null"', '"false"', '"5"', "0", "5", "-1.5", "1.10", "true", "false", "[]", "{}", '[1, "a"]']

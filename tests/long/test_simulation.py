@@ -16,8 +16,8 @@ import pytest
 
 from hraft.simulation import __main__
 from hraft.simulation.__main__ import WorldResult, run, shrink
-from hraft.simulation.machine.shape import ALL_KINDS, FAULT_KINDS, Selection, draw_shape
 from hraft.simulation.machine.trace import Violation
+from hraft.simulation.machine.world_config import ALL_KINDS, FAULT_KINDS, Selection, draw_shape
 from tests.support.paths import ROOT
 
 

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from hraft.cli.security.certs import Made
+from hraft.cli.security.certs import CreatedFiles
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import CLIENT, SERVER, CertificateFiles, load, objection_to_host
 from tests.support import certificates
@@ -164,14 +164,14 @@ class FileTests(TestCase):
 
     def test_key_of_another_user_is_a_warning(self) -> None:
         """That user could replace the key. A key that belongs to root or to the node's user causes no warning."""
-        with patch("hraft.net.certificates.is_anothers", return_value=True):
+        with patch("hraft.net.certificates.is_owned_by_other_user", return_value=True):
             found = load(CertificateFiles(self.made.certificate, self.made.key), BOTH, NOW)
         [warning] = found.warnings
         self.assertIn(f"--key {self.made.key} belongs to another user", warning)
 
 
 class HostTests(TestCase):
-    def objection(self, made: Made, host: str) -> str:
+    def objection(self, made: CreatedFiles, host: str) -> str:
         return objection_to_host(certificates.credentials(made).chain[0], host)
 
     def test_names_and_addresses(self) -> None:

@@ -19,7 +19,7 @@ from hraft.errors import BadAddress, PortUnusable
 from hraft.net.addresses import Address, Endpoint, parse_listening
 from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT, host_endpoint, listen
 from hraft.operating_system import IS_LINUX
-from tests.support.ports import free_row
+from tests.support.ports import free_port_block
 from tests.support.requirements import needs_posix
 
 
@@ -38,13 +38,13 @@ class ListenTests(SynchronousTestCase):
 
     def test_every_interface_is_both_families(self) -> None:
         """`:11000` answers IPv4 and, where the machine has it, IPv6, with any setting of the system for sockets on `::`."""
-        interfaces = self.listening(Address("", free_row(1)))
+        interfaces = self.listening(Address("", free_port_block(1)))
         self.assertIn("0.0.0.0", interfaces)
         self.assertEqual(set(), interfaces - {"0.0.0.0", "::"})
 
     def test_localhost(self) -> None:
         """Both `curl localhost` and `curl 127.0.0.1` find it."""
-        self.assertIn("127.0.0.1", self.listening(Address("localhost", free_row(1))))
+        self.assertIn("127.0.0.1", self.listening(Address("localhost", free_port_block(1))))
 
     def test_port_0_is_a_free_port(self) -> None:
         """It is the same port on all addresses of the name, so that one URL reaches the node with IPv4 and IPv6."""
@@ -66,7 +66,7 @@ class ListenTests(SynchronousTestCase):
             def buildProtocol(self, addr: Any) -> None:
                 self.accepted_count += 1
 
-        for where in (Address("127.0.0.1", 0), parse_listening(f"tcp:{free_row(1)}:interface=127.0.0.1")):
+        for where in (Address("127.0.0.1", 0), parse_listening(f"tcp:{free_port_block(1)}:interface=127.0.0.1")):
             factory = Counting()
             listener = listen(reactor, where, factory)
             (port,) = listener._ports
@@ -82,7 +82,7 @@ class ListenTests(SynchronousTestCase):
 
     def test_endpoint_string(self) -> None:
         """Twisted's own strings work as they do elsewhere."""
-        port = free_row(1)
+        port = free_port_block(1)
         self.assertEqual({"127.0.0.1"}, self.listening(parse_listening(f"tcp:{port}:interface=127.0.0.1")))
 
     def test_port_in_use(self) -> None:

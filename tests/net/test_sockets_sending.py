@@ -9,7 +9,7 @@ from unittest import TestCase
 from twisted.internet import tcp
 from twisted.internet.testing import StringTransport
 
-from hraft.net.sockets import lose_after, send
+from hraft.net.sockets import send, set_dead_peer_timeout
 from tests.support.requirements import needs
 
 
@@ -109,14 +109,14 @@ class LoseAfterTests(TestCase):
         """TCP_USER_TIMEOUT is in milliseconds. Only the kernel can tell which data was acknowledged."""
         connection = _Connection()
         with socket.socket() as connection.handle:
-            lose_after(connection, 60.5)
+            set_dead_peer_timeout(connection, 60.5)
             self.assertEqual(60500, connection.handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT))
 
     def test_a_silent_connection_is_probed(self) -> None:
         """Without data on its way, only keep-alives notice that the other end has disappeared."""
         connection = _Connection()
         with socket.socket() as connection.handle:
-            lose_after(connection, 60)
+            set_dead_peer_timeout(connection, 60)
             self.assertEqual(1, connection.handle.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE))
             for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
                 self.assertEqual(15, connection.handle.getsockopt(socket.IPPROTO_TCP, option))
@@ -124,4 +124,4 @@ class LoseAfterTests(TestCase):
     def test_others_are_left_alone(self) -> None:
         """A transport that has no socket of TCP's, or none any more."""
         for transport in (StringTransport(), _Connection(connected=False)):
-            lose_after(transport, 1.5)
+            set_dead_peer_timeout(transport, 1.5)

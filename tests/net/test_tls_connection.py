@@ -48,16 +48,16 @@ class ResumptionTests(TestCase):
         context = ssl.create_default_context(cafile=certificates.ca())
         for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
             context.maximum_version = version
-            first = self.shaken(context, None)
+            first = self.when_handshake_done(context, None)
             self.assertEqual((version.name, False), (str(first.version()).replace(".", "_"), first.session_reused))
-            self.assertFalse(self.shaken(context, first.session).session_reused)
+            self.assertFalse(self.when_handshake_done(context, first.session).session_reused)
 
     def shaken(self, context: ssl.SSLContext, session: ssl.SSLSession | None) -> ssl.SSLObject:
         """Complete a handshake, transfer some data, and return the client's end of the connection."""
         to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
         client = context.wrap_bio(to_client, to_server, server_hostname="localhost", session=session)
         end = SSL.Connection(server(certificates.node("localhost"))(), None)
-        end.set_app_data(SimpleNamespace(host=None, hands_shaken=lambda: None))
+        end.set_app_data(SimpleNamespace(host=None, handshake_done=lambda: None))
         end.set_accept_state()
         for _ in range(3):
             with contextlib.suppress(ssl.SSLWantReadError):

@@ -15,7 +15,7 @@ from twisted.internet.task import Clock
 from twisted.logger import formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraft.cli.security.certs import Made
+from hraft.cli.security.certs import CreatedFiles
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import SERVER, CertificateFiles
 from hraft.net.tls import CERTIFICATE_LOOK_SECONDS, LiveCertificates
@@ -46,7 +46,7 @@ class RenewalTests(SynchronousTestCase):
         globalLogPublisher.addObserver(observe)
         self.addCleanup(globalLogPublisher.removeObserver, observe)
 
-    def put(self, certificate: Made, key: Made | None = None) -> None:
+    def put(self, certificate: CreatedFiles, key: CreatedFiles | None = None) -> None:
         """As a tool for renewal does: a new file in the place of the old one."""
         for name, path in (("cert", certificate.certificate), ("key", (key or certificate).key)):
             shutil.copy(path, self.folder / "new")

@@ -6,7 +6,7 @@ from operator import attrgetter
 
 from hraft.kv.commands import frees_room
 from hraft.kv.growth import may_grow, most_growth_bytes
-from hraft.node.interface import Precautions, Quota
+from hraft.node.interface import BackgroundChecks, Quota
 from hraft.storage.files import DiskUse
 from tests.support.node_clusters import Cluster, set_command
 
@@ -23,7 +23,9 @@ class Disks(Cluster):
         def disk_use():
             return DiskUse(1 if node_id in self.full else 1000)
 
-        return super().member(node_id, precautions=Precautions(disk_reserve_bytes=100, disk_use=disk_use, frees_room=frees_room))
+        return super().member(
+            node_id, precautions=BackgroundChecks(disk_reserve_bytes=100, disk_use=disk_use, frees_room=frees_room)
+        )
 
     def fill(self, *names):
         self.full = set(names)
@@ -45,7 +47,9 @@ VALUE = "x" * 9_750
 
 def with_quota(values_count):
     """The precautions of a node that is full with so many values. None is a node of a release without a quota."""
-    return Precautions(quota=values_count and Quota(values_count * 10_000, attrgetter("size_bytes"), most_growth_bytes, may_grow))
+    return BackgroundChecks(
+        quota=values_count and Quota(values_count * 10_000, attrgetter("size_bytes"), most_growth_bytes, may_grow)
+    )
 
 
 class Quotas(Cluster):

@@ -9,7 +9,7 @@ from unittest import TestCase
 from hraft.kv.commands import (
     frees_room,
 )
-from hraft.node.interface import Precautions
+from hraft.node.interface import BackgroundChecks
 from hraft.node.member_status import VIEW_FRESH_SECONDS
 from hraft.storage.files import DiskUse
 from tests.support.node_clusters import Cluster
@@ -17,9 +17,9 @@ from tests.support.node_clusters import Cluster
 MIB = 1024 * 1024
 
 
-def precautions(disk_use: Callable[[], DiskUse]) -> Precautions:
+def precautions(disk_use: Callable[[], DiskUse]) -> BackgroundChecks:
     """A reserve of 64 MiB on this disk."""
-    return Precautions(disk_reserve_bytes=64 * MIB, disk_use=disk_use, frees_room=frees_room)
+    return BackgroundChecks(disk_reserve_bytes=64 * MIB, disk_use=disk_use, frees_room=frees_room)
 
 
 class MemberStatusCase(TestCase):

@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraft.node.interface import Precautions
+from hraft.node.interface import BackgroundChecks
 from hraft.storage.files import DiskUse
 from tests.support.node_clusters import Cluster, Member
 
@@ -42,7 +42,7 @@ class ShortDiskCase(SynchronousTestCase):
         self.cluster.elect()
 
     def member(self, node_id: str) -> Member:
-        precautions = Precautions(disk_reserve_bytes=100, disk_use=lambda: DiskUse(self.free_bytes[node_id]))
+        precautions = BackgroundChecks(disk_reserve_bytes=100, disk_use=lambda: DiskUse(self.free_bytes[node_id]))
         return self.cluster.member(node_id, precautions=precautions)
 
     def join_others(self) -> None:

@@ -5,11 +5,11 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from hraft.errors import OutcomeUnknown, ReadFailed
-from hraft.node.answers import Answers
+from hraft.node.answers import ResponseScheduler
 from hraft.node.proposals import Proposals
 from hraft.node.reads import PendingReads
 from hraft.raft.types import EntryId, ReadReady
-from hraft.turn_share import REQUESTS_TURN_SECONDS
+from hraft.time_budget import REQUESTS_TURN_SECONDS
 from tests.support.node_clusters import Cluster, Outcome, set_command
 
 COUNT = 100
@@ -39,7 +39,7 @@ def ended_counts(clock, outcomes):
 )
 def test_proposals_fail_in_steps(end):
     clock = Clock()
-    proposals = Proposals(Answers(clock))
+    proposals = Proposals(ResponseScheduler(clock))
     outcomes = [slow(clock, proposals.wait(EntryId(1, index), 0.0)) for index in range(1, COUNT + 1)]
     end(proposals)
     proposals.applied(EntryId(1, COUNT), "too late")
@@ -68,7 +68,7 @@ def confirm_and_apply(reads):
 )
 def test_reads_end_in_steps(end, error):
     clock = Clock()
-    reads = PendingReads(Answers(clock))
+    reads = PendingReads(ResponseScheduler(clock))
     outcomes = [slow(clock, reads.wait(read_id, 0.0)) for read_id in range(COUNT)]
     end(reads)
     outcomes[-1].deferred.cancel()
@@ -78,7 +78,7 @@ def test_reads_end_in_steps(end, error):
 
 def test_a_confirmed_read_that_waits_is_not_served_after_all_have_failed():
     clock = Clock()
-    reads = PendingReads(Answers(clock))
+    reads = PendingReads(ResponseScheduler(clock))
     outcomes = [slow(clock, reads.wait(read_id, 0.0)) for read_id in range(COUNT)]
     confirm(reads, 0)
     waiting = [each for each in outcomes if not each.is_over]
@@ -102,7 +102,7 @@ def test_a_node_that_stops_leaves_nobody_waiting():
 
 def test_a_confirmed_read_does_not_time_out_while_it_waits_for_its_turn():
     clock = Clock()
-    reads = PendingReads(Answers(clock))
+    reads = PendingReads(ResponseScheduler(clock))
     outcomes = [slow(clock, reads.wait(read_id, 0.0)) for read_id in range(COUNT)]
     confirm(reads, 0)
     reads.expire(99.0)
@@ -112,7 +112,7 @@ def test_a_confirmed_read_does_not_time_out_while_it_waits_for_its_turn():
 
 def test_timeouts_that_are_due_together_wait_for_their_turn_and_spare_who_has_ended():
     clock = Clock()
-    answers = Answers(clock)
+    answers = ResponseScheduler(clock)
     waiting = [Deferred().addTimeout(1.0, answers) for _ in range(COUNT)]
     next_attempt = Deferred()
     waiting[-1].addCallback(lambda _: next_attempt)

@@ -8,10 +8,10 @@ import pytest
 from hraft.errors import DiskFull, ProposalDropped, QuotaExceeded
 from hraft.kv.commands import frees_room
 from hraft.node.health import DISK_FULL
-from hraft.node.interface import Precautions, SnapshotPolicy
+from hraft.node.interface import BackgroundChecks, SnapshotPolicy
 from hraft.peers.interface import MemberChange
 from tests.node.capacity_cases import ACCEPTED, VALUE, Disks, Quotas, errors_of, with_quota
-from tests.support.cycles import kept_by_cycles
+from tests.support.cycles import cyclic_garbage
 from tests.support.node_clusters import Cluster, Outcome, delete_command, set_command
 
 
@@ -135,7 +135,7 @@ def test_a_rejected_write_is_released_at_once(asked):
     cluster = Quotas(5, 5, 5)
     cluster.fill()
     node = cluster.members[asked].service
-    assert "large data" not in kept_by_cycles(lambda: cluster.wait_for(node.submit(set_command("a", VALUE * 2))))
+    assert "large data" not in cyclic_garbage(lambda: cluster.wait_for(node.submit(set_command("a", VALUE * 2))))
 
 
 def test_a_new_leader_counts_the_entries_that_it_has_not_applied():
@@ -157,7 +157,7 @@ def test_a_new_leader_counts_the_entries_that_it_has_not_applied():
 
 def slow_snapshots(*names):
     """Return a cluster in which these nodes take a snapshot that hangs, and the outcomes of 30 writes meanwhile."""
-    precautions = Precautions(frees_room=frees_room, log_growth_bytes=100_000)
+    precautions = BackgroundChecks(frees_room=frees_room, log_growth_bytes=100_000)
     cluster = Cluster(snapshot_policy=SnapshotPolicy(log_bytes=50_000), precautions=precautions).bootstrap(3)
     for name in names:
         cluster.members[name].background.hang()
@@ -194,7 +194,7 @@ def restarted_with_report(member):
     """Start a node that has crashed. Return the list that gets the sizes that it reports after the replay of its log."""
     sizes = []
     quota = msgspec.structs.replace(with_quota(50).quota, when_replayed=sizes.append)
-    member.start(precautions=Precautions(quota=quota))
+    member.start(precautions=BackgroundChecks(quota=quota))
     return sizes
 
 

@@ -8,7 +8,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.errors import OutcomeUnknown, ProposalDropped
-from hraft.node.answers import Answers
+from hraft.node.answers import ResponseScheduler
 from hraft.node.proposals import Applied, Proposals
 from hraft.raft.types import EntryId
 from tests.support.node_clusters import Outcome
@@ -18,7 +18,7 @@ class ProposalsTests(SynchronousTestCase):
     """Each proposal succeeds or fails exactly once, and an error states whether a retry is safe."""
 
     def setUp(self) -> None:
-        self.proposals = Proposals(Answers(Clock()), timeout_seconds=10.0)
+        self.proposals = Proposals(ResponseScheduler(Clock()), timeout_seconds=10.0)
 
     def wait(self, term: int, index: int, now: float = 0.0) -> Outcome:
         return Outcome(self.proposals.wait(EntryId(term, index), now))

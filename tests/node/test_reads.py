@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.errors import ReadFailed
-from hraft.node.answers import Answers
+from hraft.node.answers import ResponseScheduler
 from hraft.node.reads import PendingReads
 from hraft.raft.types import ReadReady
 from tests.support.node_clusters import Outcome
@@ -17,7 +17,7 @@ class WaitingReadsTests(SynchronousTestCase):
     """A read is served at an index that was confirmed after it came, and is applied here."""
 
     def setUp(self) -> None:
-        self.reads = PendingReads(Answers(Clock()), timeout_seconds=5.0, count_limit=3)
+        self.reads = PendingReads(ResponseScheduler(Clock()), timeout_seconds=5.0, count_limit=3)
 
     def wait(self, read_id: int, is_local: bool = True) -> Outcome:
         return Outcome(self.reads.wait(read_id, 0.0, is_local))
@@ -81,7 +81,7 @@ class WaitingReadsTests(SynchronousTestCase):
 
 def test_answered_reads_do_not_count_as_pending() -> None:
     """One read that waits for a slow answer, followed by many quick ones, must not use up the limit."""
-    reads = PendingReads(Answers(Clock()), timeout_seconds=5.0, count_limit=3)
+    reads = PendingReads(ResponseScheduler(Clock()), timeout_seconds=5.0, count_limit=3)
     slow = Outcome(reads.wait(reads.next_id(), 0.0))
     for _ in range(10):
         read_id = reads.next_id()
@@ -93,7 +93,7 @@ def test_answered_reads_do_not_count_as_pending() -> None:
 
 def test_cancelled_and_expired_reads_do_not_count_as_pending() -> None:
     """A node that cannot apply anything for minutes still takes new reads, and keeps nothing of those that are over."""
-    reads = PendingReads(Answers(Clock()), timeout_seconds=5.0, count_limit=3)
+    reads = PendingReads(ResponseScheduler(Clock()), timeout_seconds=5.0, count_limit=3)
     for turn in range(10):
         now = 5.0 * turn
         reads.expire(now)

@@ -12,9 +12,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraft import limits
 from hraft.errors import LogCorrupted, OutcomeUnknown
-from hraft.node.answers import Answers
+from hraft.node.answers import ResponseScheduler
 from hraft.node.events import EventLog
-from hraft.node.interface import Precautions, Quota, SnapshotPolicy
+from hraft.node.interface import BackgroundChecks, Quota, SnapshotPolicy
 from hraft.node.proposals import Applied, Proposals
 from hraft.node.state_machine import APPLY_TURN_ENTRIES_COUNT, APPLY_TURN_SECONDS, Applier
 from hraft.raft.codec import new_entry
@@ -74,7 +74,7 @@ class ApplyingTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.shelf = FakeStorage()
-        self.proposals = Proposals(Answers(self.clock))
+        self.proposals = Proposals(ResponseScheduler(self.clock))
         self.halted: list[str] = []
         self.heard_count = 0
         self.thread = SimulatedThread(self.clock, 1.0)
@@ -239,9 +239,11 @@ class GrowingState:
         environment = environment_for(
             clock=clock,
             snapshot_policy=SnapshotPolicy(entries_count, log_bytes=1_000),
-            precautions=Precautions(quota=quota, longest_log_bytes=longest_log_bytes),
+            precautions=BackgroundChecks(quota=quota, longest_log_bytes=longest_log_bytes),
         )
-        self.applier = Applier(environment, RecordingMachine(clock), Proposals(Answers(clock)), lambda: None, EventLog("node0"))
+        self.applier = Applier(
+            environment, RecordingMachine(clock), Proposals(ResponseScheduler(clock)), lambda: None, EventLog("node0")
+        )
 
     def log_until_snapshot(self) -> int:
         """Return the bytes of the log before the next snapshot."""

@@ -8,7 +8,7 @@ from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.commands import DeleteRange, GrantLease, Once, Put, RaiseRevision, Transaction, encode_command
 from hraft.kv.results import Transacted
 from hraft.kv.store import level_depends_on_state
-from hraft.node.interface import Precautions
+from hraft.node.interface import BackgroundChecks
 from hraft.raft.types import Role
 from tests.support.node_clusters import Cluster
 
@@ -27,7 +27,7 @@ def submit(cluster, member, command):
 @pytest.fixture
 def cluster():
     """Three members at feature level 1. The leader checks no command, and `node1` is upgraded."""
-    made = Cluster(feature_level=1, precautions=Precautions(level_depends_on_state=level_depends_on_state)).bootstrap(3)
+    made = Cluster(feature_level=1, precautions=BackgroundChecks(level_depends_on_state=level_depends_on_state)).bootstrap(3)
     made.members["node0"].service.check = lambda command: None
     restart_upgraded(made.members["node1"])
     made.settle()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.fake_network import PeersTestCase, stranger_at
+from tests.support.fake_network import PeersTestCase, connect_raw_peer
 
 
 class StrangerCase(PeersTestCase):
@@ -10,7 +10,7 @@ class StrangerCase(PeersTestCase):
         super().setUp()
         self.node = self.network.node("n1")
         self.lines = self.logged()
-        self.stranger, self.connection = stranger_at(self.network, self.node)
+        self.stranger, self.connection = connect_raw_peer(self.network, self.node)
 
     def write(self, data: bytes) -> None:
         self.stranger.write(data)

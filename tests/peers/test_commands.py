@@ -10,7 +10,7 @@ from twisted.protocols import amp
 from hraft.errors import NodeRemoved, OutcomeUnknown, ProposalDropped, ReadFailed
 from hraft.peers import commands, interface
 from hraft.peers.wire import serialized
-from tests.support.fake_network import Connection, Host, PeersTestCase, hello_bytes, stranger_at
+from tests.support.fake_network import Connection, Host, PeersTestCase, connect_raw_peer, hello_bytes
 
 
 class ForwardReadIndex(amp.Command):
@@ -62,7 +62,7 @@ class HelloTests(PeersTestCase):
             b"utf-8": hello_bytes(to="?").replace(b"?", b"\xff"),
         }
         for words, data in wrong.items():
-            stranger, _ = stranger_at(self.network, node)
+            stranger, _ = connect_raw_peer(self.network, node)
             stranger.write(data)
             self.network.flush()
             self.assertEqual(b"BadMessage", stranger.boxes[0][b"_error_code"])
@@ -72,7 +72,7 @@ class HelloTests(PeersTestCase):
         """The sender has not shown yet that it belongs to the cluster."""
         node = self.network.node("n1")
         for name in commands.COMMANDS.keys() - {"Hello"}:
-            stranger, _ = stranger_at(self.network, node)
+            stranger, _ = connect_raw_peer(self.network, node)
             stranger.write(serialized({b"_ask": b"1", b"_command": name.encode()}))
             self.network.flush()
             self.assertEqual(b"UNHANDLED", stranger.boxes[0][b"_error_code"], name)

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from hraft.peers.connection import PEER_SILENCE_SECONDS
+from hraft.peers.connection import PEER_IDLE_TIMEOUT_SECONDS
 from hraft.peers.interface import PeerIdentity
 from hraft.raft.types import AppendEntriesResponse, Envelope, PreVote, RequestVote, RequestVoteResponse, TimeoutNow
-from tests.support.fake_network import Node, PeersTestCase, hello_bytes, stranger_at
+from tests.support.fake_network import Node, PeersTestCase, connect_raw_peer, hello_bytes
 
 COPY = "copy:1"
 
@@ -68,7 +68,7 @@ class CopiedNodeTests(PeersTestCase):
         copy = self.start("copy", 8, COPY)
         self.assert_peer(self.original)
         self.assertEqual([], copy.copied)
-        self.network.advance(PEER_SILENCE_SECONDS + 2)
+        self.network.advance(PEER_IDLE_TIMEOUT_SECONDS + 2)
         self.assertEqual("node 'n2' is running already, and serves HTTP at original:80", copy.copied[0])
         self.assert_peer(self.original)
         self.assertEqual([], self.original.copied)
@@ -87,7 +87,7 @@ class CopiedNodeTests(PeersTestCase):
     def test_a_copy_with_an_earlier_release_is_refused_for_good(self) -> None:
         """It does not end, and would take the place of the original while that restarts."""
         copy = self.start(None, None, COPY)
-        self.network.advance(PEER_SILENCE_SECONDS + 2)
+        self.network.advance(PEER_IDLE_TIMEOUT_SECONDS + 2)
         self.stop(self.original)
         self.network.advance(5)
         self.assertFalse(self.member.transport.is_connected("n2"))
@@ -100,7 +100,7 @@ class CopiedNodeTests(PeersTestCase):
         self.cut_power()
         again = self.start("again", 8, "new:1")
         self.assertFalse(again.transport.is_connected("n1"))
-        self.network.advance(PEER_SILENCE_SECONDS + 1)
+        self.network.advance(PEER_IDLE_TIMEOUT_SECONDS + 1)
         self.assert_peer(again)
         self.assertEqual([], again.copied)
 
@@ -114,7 +114,7 @@ class CopiedNodeTests(PeersTestCase):
                 each.resumeProducing()
             self.network.advance(1)
         self.assertEqual([True, True], [each.is_open for each in old])
-        self.network.advance(PEER_SILENCE_SECONDS + 2)
+        self.network.advance(PEER_IDLE_TIMEOUT_SECONDS + 2)
         self.assertEqual([], again.copied)
         self.assert_peer(again)
 
@@ -144,7 +144,7 @@ class CopiedNodeTests(PeersTestCase):
             again = self.start(f"again{start}", start, "new:1", is_held=is_held)
             if is_held:
                 again.transport.begin("n2:1")
-            self.network.advance(10 * PEER_SILENCE_SECONDS)
+            self.network.advance(10 * PEER_IDLE_TIMEOUT_SECONDS)
             self.assertEqual(([], [], False), (again.copied, copy.copied, again.transport.is_connected("n1")))
             self.stop(copy)
             self.network.advance(2)
@@ -209,7 +209,7 @@ class CopiedNodeTests(PeersTestCase):
         again = self.start("again", 8, "n2:1")
         self.network.advance(1)
         self.assert_peer(again)
-        self.network.advance(PEER_SILENCE_SECONDS + 2)
+        self.network.advance(PEER_IDLE_TIMEOUT_SECONDS + 2)
         self.assertEqual([], again.copied)
 
     def test_a_copy_finds_the_original_before_it_connects_to_a_member(self) -> None:
@@ -253,7 +253,7 @@ class WordsTests(PeersTestCase):
     """Released nodes look for these words in the error of a hello, and send nothing else to tell the cases apart."""
 
     def rejection(self, node: Node, **hello: str) -> str:
-        stranger, _ = stranger_at(self.network, node)
+        stranger, _ = connect_raw_peer(self.network, node)
         stranger.write(hello_bytes(to="", **hello))
         self.network.flush()
         [box] = stranger.boxes

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from hraft.errors import BadAddress
-from hraft.peers.connection import PEER_QUEUE_BYTES, PEER_SILENCE_SECONDS, Purpose
+from hraft.peers.connection import PEER_IDLE_TIMEOUT_SECONDS, PEER_QUEUE_BYTES, Purpose
 from hraft.peers.interface import PEER_DIAL_TIMEOUT_SECONDS, ChunkEnvelope, SnapshotChunk
 from hraft.raft.codec import new_entry
 from hraft.raft.types import AppendEntries, Configuration, EntryKind, Envelope, Snapshot, TimeoutNow
-from tests.support.fake_network import Network, Node, PeersTestCase, hello_bytes, stranger_at
+from tests.support.fake_network import Network, Node, PeersTestCase, connect_raw_peer, hello_bytes
 
 SNAPSHOT = Snapshot(9, 3, Configuration(voters={"n1": "n1:1"}))
 
@@ -293,7 +293,7 @@ class PressureTests(PeersTestCase):
         self.link.vanish()
         for _ in range(5):
             self.one.transport.send(big_message(500_000))
-        self.network.advance(PEER_SILENCE_SECONDS + 0.5)
+        self.network.advance(PEER_IDLE_TIMEOUT_SECONDS + 0.5)
         self.assertTrue(self.link.client_wire.was_aborted)
         self.assertEqual(
             1, len([line for line in self.lines if "lost the connection to n2 at n2:1" in line and "3.0 s" in line]), self.lines
@@ -306,7 +306,7 @@ class PressureTests(PeersTestCase):
     def test_n8_a_peer_that_vanished_is_noticed_without_traffic(self) -> None:
         """The kernel takes our few bytes for many minutes, without telling that nobody is there."""
         self.link.vanish()
-        self.network.advance(PEER_SILENCE_SECONDS + 0.5)
+        self.network.advance(PEER_IDLE_TIMEOUT_SECONDS + 0.5)
         self.assertTrue(self.link.client_wire.was_aborted)
         self.assertTrue(self.link.server_wire.was_aborted)
         self.assertEqual(2, self.network.dialled.count("n2:1"))
@@ -341,7 +341,7 @@ class DuplicateTests(PeersTestCase):
         other.transport.set_peers({"n2": "n2:1"})
         self.network.flush()
         self.assertIs(self.network.connections[-1].server, two.transport._accepted.connection_from("n1", Purpose.MESSAGES))
-        self.network.advance(PEER_SILENCE_SECONDS, 0.5)
+        self.network.advance(PEER_IDLE_TIMEOUT_SECONDS, 0.5)
         self.assertEqual(1, len([c for c in two.transport._accepted.connections if c.peer and c.peer.node_id == "n1"]))
         other.transport.send(message(4))
         self.network.flush()
@@ -355,11 +355,11 @@ class DuplicateTests(PeersTestCase):
         one, two = self.network.pair()
         first = two.transport._accepted.connection_from("n1", Purpose.MESSAGES)
         for _ in range(20):
-            stranger, _ = stranger_at(self.network, two)
+            stranger, _ = connect_raw_peer(self.network, two)
             stranger.write(hello_bytes(node_id="n1", to="n2"))
             self.network.advance(0.1)
         self.assertEqual(2, self.network.dialled.count("n1:1") + self.network.dialled.count("n2:1"))
-        self.network.advance(PEER_SILENCE_SECONDS, 0.5)
+        self.network.advance(PEER_IDLE_TIMEOUT_SECONDS, 0.5)
         self.assertIs(first, two.transport._accepted.connection_from("n1", Purpose.MESSAGES))
         one.transport.send(message(4))
         self.network.flush()
@@ -384,7 +384,7 @@ class StopTests(PeersTestCase):
             connection.vanish()
         one.transport.send(big_message(500_000))
         stopped = one.transport.stop()
-        self.network.advance(PEER_SILENCE_SECONDS + 1)
+        self.network.advance(PEER_IDLE_TIMEOUT_SECONDS + 1)
         self.successResultOf(stopped)
 
     def test_in_the_middle_of_everything(self) -> None:
@@ -395,7 +395,7 @@ class StopTests(PeersTestCase):
         network.node("n2")
         one.transport.set_peers({"n2": "n2:1", "n3": "n3:1", "n4": "n4:1"})
         one.transport.send_chunk(chunk(0))
-        stranger_at(network, one)[0].write(b"\0")
+        connect_raw_peer(network, one)[0].write(b"\0")
         asked = one.transport.dial_back("n3:1")
         asked.addErrback(lambda failure: None)
         stopped = one.transport.stop()

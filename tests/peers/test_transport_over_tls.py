@@ -9,13 +9,13 @@ import pytest
 from hraft import limits
 from hraft.errors import PeerUnreachable
 from hraft.net.tls_connection import Secured, SecuredEndpoint
-from hraft.peers.connection import PEER_SILENCE_SECONDS
+from hraft.peers.connection import PEER_IDLE_TIMEOUT_SECONDS
 from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES, ChunkEnvelope, ForwardedResult, ForwardProposal, SnapshotChunk
 from hraft.peers.listener import PEER_HELLO_TIMEOUT_SECONDS
 from hraft.raft.codec import new_entry
 from hraft.raft.types import AppendEntries, Configuration, EntryKind, Envelope, Snapshot, TimeoutNow
 from tests.support import certificates
-from tests.support.fake_network import Connection, Host, Network, Node, PeersTestCase, Stranger, hello_bytes
+from tests.support.fake_network import Connection, Host, Network, Node, PeersTestCase, RawPeer, hello_bytes
 
 
 class SecuredNetwork(Network):
@@ -36,10 +36,10 @@ class SecuredNetwork(Network):
         )
         return node
 
-    def strangers(self, node: Node) -> tuple[Stranger, Connection]:
+    def strangers(self, node: Node) -> tuple[RawPeer, Connection]:
         """Somebody who dials without TLS."""
         server = self.listening[f"{node.transport.identity.node_id}:1"].buildProtocol(Host("10.6.6.6"))
-        stranger = Stranger()
+        stranger = RawPeer()
         connection = Connection(stranger, server, self.clock)
         self.connections.append(connection)
         return stranger, connection
@@ -151,7 +151,7 @@ class SecuredPeersTests(PeersTestCase):
             one.transport.send(Envelope("n1", "n2", AppendEntries(1, 0, 1, (entry,), 0)))
         held = max(connection.client_wire.held_bytes for connection in self.network.connections)
         self.assertLess(held, 512 * 1024)
-        self.network.advance(PEER_SILENCE_SECONDS + 1.0)
+        self.network.advance(PEER_IDLE_TIMEOUT_SECONDS + 1.0)
         for connection in list(self.network.connections):
             if connection.client_wire.is_stuck:
                 self.assertTrue(connection.client_wire.was_aborted or connection.client_wire.disconnecting)

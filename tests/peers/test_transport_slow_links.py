@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 from twisted.internet.defer import succeed
 
-from hraft.peers.connection import PEER_LARGE_BYTES, PEER_PING_INTERVAL_SECONDS, PEER_SILENCE_SECONDS
+from hraft.peers.connection import PEER_IDLE_TIMEOUT_SECONDS, PEER_LARGE_BYTES, PEER_PING_INTERVAL_SECONDS
 from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES, ChunkEnvelope, ForwardedResult, ForwardProposal, SnapshotChunk
 from hraft.raft.codec import new_entry
 from hraft.raft.types import AppendEntries, Configuration, EntryKind, Envelope, Snapshot
@@ -53,7 +53,7 @@ class SlowLinkTests(PeersTestCase):
         """The pings of the sender wait behind that message."""
         connection = self.connect()
         self.one.transport.send(ENTRIES)
-        self.trickle(connection, 3 * PEER_SILENCE_SECONDS)
+        self.trickle(connection, 3 * PEER_IDLE_TIMEOUT_SECONDS)
         self.network.flush()
         self.assertEqual([ENTRIES], self.two.messages)
 
@@ -68,11 +68,11 @@ class SlowLinkTests(PeersTestCase):
         self.assertEqual(["n1"] * 3, self.arriving)
 
     def test_a_chunk_is_carried_until_it_has_arrived(self) -> None:
-        self.trickle(self.send_chunk(), 2 * PEER_SILENCE_SECONDS)
-        self.assertTrue(self.one.transport.is_carrying_chunk("n2"))
+        self.trickle(self.send_chunk(), 2 * PEER_IDLE_TIMEOUT_SECONDS)
+        self.assertTrue(self.one.transport.is_chunk_in_flight("n2"))
         self.network.advance(2 * PEER_PING_INTERVAL_SECONDS)
         self.assertEqual([CHUNK, CHUNK], self.two.chunks)
-        self.assertFalse(self.one.transport.is_carrying_chunk("n2"))
+        self.assertFalse(self.one.transport.is_chunk_in_flight("n2"))
 
     def test_an_earlier_ping_says_nothing_about_a_chunk(self) -> None:
         connection = self.send_chunk()
@@ -81,17 +81,17 @@ class SlowLinkTests(PeersTestCase):
         connection.server_wire.is_stuck, connection.client_wire.is_stuck = False, True
         self.one.transport.send_chunk(CHUNK)
         self.network.flush()
-        self.assertTrue(self.one.transport.is_carrying_chunk("n2"))
+        self.assertTrue(self.one.transport.is_chunk_in_flight("n2"))
 
     def test_a_chunk_is_carried_while_it_waits_for_the_handshake(self) -> None:
         self.connect()
         self.one.transport.send_chunk(CHUNK)
-        self.assertTrue(self.one.transport.is_carrying_chunk("n2"))
+        self.assertTrue(self.one.transport.is_chunk_in_flight("n2"))
 
     def test_a_chunk_is_lost_with_its_connection(self) -> None:
         self.send_chunk().cut()
         self.network.flush()
-        self.assertFalse(self.one.transport.is_carrying_chunk("n2"))
+        self.assertFalse(self.one.transport.is_chunk_in_flight("n2"))
 
     def test_a_new_connection_is_used_when_the_old_one_carries_nothing(self) -> None:
         """A follower would refuse a heartbeat that has overtaken entries, and get them again."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.fake_network import Node, PeersTestCase, Stranger, hello_bytes, stranger_at
+from tests.support.fake_network import Node, PeersTestCase, RawPeer, connect_raw_peer, hello_bytes
 
 
 class HostilePeerCase(PeersTestCase):
@@ -14,8 +14,8 @@ class HostilePeerCase(PeersTestCase):
         self.lines = self.logged()
         self.stranger, self.connection = self.greeted()
 
-    def greeted(self) -> tuple[Stranger, Any]:
-        stranger, connection = stranger_at(self.network, self.node)
+    def greeted(self) -> tuple[RawPeer, Any]:
+        stranger, connection = connect_raw_peer(self.network, self.node)
         stranger.write(hello_bytes())
         self.network.flush()
         return stranger, connection

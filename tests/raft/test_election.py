@@ -19,7 +19,7 @@ from hraft.raft.types import (
 )
 from hraft.study.cluster import voters
 from tests.raft.raft_cluster import Cluster
-from tests.support.raft_solo import Solo, accepted, append, command, heartbeat, log_of, of_kind
+from tests.support.isolated_raft_node import IsolatedRaftNode, accepted, append, command, heartbeat, log_of, of_kind
 
 FIVE = voters("n1", "n2", "n3", "n4", "n5")
 
@@ -29,7 +29,7 @@ class ElectionTests(TestCase):
 
     def test_begins_as_follower(self) -> None:
         """When servers start up, they begin as followers, and remain so while they hear from a leader or candidate."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         self.assertEqual(Role.FOLLOWER, solo.node.role)
         for _ in range(10):
             solo.tick(9)
@@ -39,7 +39,7 @@ class ElectionTests(TestCase):
     @pytest.mark.scenario("E11")
     def test_no_communication_over_election_timeout(self) -> None:
         """A follower that receives no communication over the election timeout begins an election: here with a pre-vote."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         self.assertEqual([], solo.tick(10))
         sent = solo.tick()
         self.assertEqual([("n2", PreVote(2, 1, 1)), ("n3", PreVote(2, 1, 1))], sent)
@@ -47,14 +47,14 @@ class ElectionTests(TestCase):
 
     def test_increments_its_term_and_votes_for_itself(self) -> None:
         """To begin an election, a follower increments its term, votes for itself, and issues RequestVote to each other server."""
-        solo = Solo(log_of(1))
+        solo = IsolatedRaftNode(log_of(1))
         sent = solo.stand("n2")
         self.assertEqual((Role.CANDIDATE, HardState(2, "n1")), (solo.node.role, solo.state.hard_state))
         self.assertEqual([("n2", RequestVote(2, 2, 1)), ("n3", RequestVote(2, 2, 1))], sent)
 
     def test_majority_wins(self) -> None:
         """A candidate wins an election if it receives votes from a majority of the servers for the same term."""
-        solo = Solo(log_of(configuration=FIVE))
+        solo = IsolatedRaftNode(log_of(configuration=FIVE))
         solo.stand()
         solo.hear("n2", RequestVoteResponse(2, True))
         self.assertEqual(Role.CANDIDATE, solo.node.role)
@@ -64,7 +64,7 @@ class ElectionTests(TestCase):
     @pytest.mark.scenario("E5")
     def test_votes_count_once(self) -> None:
         """A vote that arrives twice is one vote, and that of a stranger none."""
-        solo = Solo(log_of(configuration=FIVE))
+        solo = IsolatedRaftNode(log_of(configuration=FIVE))
         solo.stand()
         for voter in ("n2", "n2", "stranger", "n9"):
             solo.hear(voter, RequestVoteResponse(2, True))
@@ -72,7 +72,7 @@ class ElectionTests(TestCase):
 
     def test_refusals_of_a_majority_end_it(self) -> None:
         """A candidate that can no longer win becomes a follower."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.stand()
         solo.hear("n2", RequestVoteResponse(2, False))
         solo.hear("n3", RequestVoteResponse(2, False))
@@ -80,7 +80,7 @@ class ElectionTests(TestCase):
 
     def test_first_come_first_served(self) -> None:
         """Each server will vote for at most one candidate in a given term, on a first-come-first-served basis."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         self.assertEqual([("n2", RequestVoteResponse(2, True))], solo.hear("n2", RequestVote(2, 1, 1)))
         self.assertEqual([("n3", RequestVoteResponse(2, False))], solo.hear("n3", RequestVote(2, 9, 1)))
         self.assertEqual([("n2", RequestVoteResponse(2, True))], solo.hear("n2", RequestVote(2, 1, 1)), "asked again")
@@ -88,14 +88,14 @@ class ElectionTests(TestCase):
     @pytest.mark.scenario("T5")
     def test_t5_transfer_is_no_second_vote(self) -> None:
         """The transfer flag overrides stickiness and nothing else."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.hear("n2", RequestVote(2, 1, 1))
         self.assertEqual([("n3", RequestVoteResponse(2, False))], solo.hear("n3", RequestVote(2, 9, 1, leadership_transfer=True)))
 
     @pytest.mark.scenario("E8")
     def test_e8_vote_is_kept_when_stepping_down(self) -> None:
         """A candidate that hears the leader of its own term follows it, and has still voted."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.stand()
         solo.hear("n2", heartbeat(2))
         self.assertEqual((Role.FOLLOWER, HardState(2, "n1")), (solo.node.role, solo.state.hard_state))
@@ -105,12 +105,12 @@ class ElectionTests(TestCase):
 
     def test_leader_prevents_new_elections(self) -> None:
         """Once a candidate wins, it sends heartbeat messages to all other servers to prevent new elections."""
-        sent = Solo().lead()
+        sent = IsolatedRaftNode().lead()
         self.assertEqual({"n2", "n3"}, {to for to, message in sent if isinstance(message, AppendEntries)})
 
     def test_leader_sends_periodic_heartbeats(self) -> None:
         """Leaders send periodic heartbeats to all followers in order to maintain their authority."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.tick(3)
         for _ in range(5):
@@ -120,14 +120,14 @@ class ElectionTests(TestCase):
     def test_candidate_recognises_a_leader(self) -> None:
         """If the leader's term is at least as large as the candidate's current term, the candidate returns to follower state."""
         for term in (2, 3):
-            solo = Solo()
+            solo = IsolatedRaftNode()
             solo.stand()
             solo.hear("n3", heartbeat(term))
             self.assertEqual((Role.FOLLOWER, "n3"), (solo.node.role, solo.node.leader_id))
 
     def test_candidate_rejects_a_stale_leader(self) -> None:
         """If the term in the RPC is smaller than the candidate's current term, it rejects it and continues in candidate state."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.stand()
         [(_, answer)] = solo.hear("n3", heartbeat(1))
         self.assertEqual((2, False, Role.CANDIDATE), (answer.term, answer.success, solo.node.role))
@@ -141,7 +141,7 @@ class ElectionTests(TestCase):
             drawn.append((low, high))
             return low + len(drawn) % 3
 
-        solo = Solo(choose=choose)
+        solo = IsolatedRaftNode(choose=choose)
         for term in (2, 3, 4):
             solo.stand()
             self.assertEqual((Role.CANDIDATE, term), (solo.node.role, solo.term))
@@ -150,7 +150,7 @@ class ElectionTests(TestCase):
 
     def test_requests_are_repeated(self) -> None:
         """Servers retry RPCs if they do not receive a response in a timely manner (Section 3.3)."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.time_out()
         self.assertEqual([PreVote(2, 1, 1)] * 2, of_kind(solo.tick(3), PreVote))
         solo.hear("n2", PreVoteResponse(2, True))
@@ -161,7 +161,7 @@ class ElectionTests(TestCase):
     @pytest.mark.scenario("E20")
     def test_e20_a_single_voter_elects_itself_at_once(self) -> None:
         """A node alone waits for nobody: it campaigns with the first tick, and leads once its vote is on disk."""
-        solo = Solo(log_of(1, configuration=voters("n1")), saves=False)
+        solo = IsolatedRaftNode(log_of(1, configuration=voters("n1")), saves=False)
         self.assertEqual((Role.FOLLOWER, 0), (solo.node.role, solo.node.commit_index))
         solo.tick()
         self.assertEqual(Role.CANDIDATE, solo.node.role)
@@ -174,7 +174,7 @@ class ElectionTests(TestCase):
     @pytest.mark.scenario("E22")
     def test_rival_leader_is_refused(self) -> None:
         """Two leaders of one term cannot be; who claims to be the second is not believed."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.lead()
         self.assertIn("claims to lead", str(solo.refuses("n2", heartbeat(2))))
         self.assertEqual(Role.LEADER, solo.node.role)
@@ -196,15 +196,15 @@ class ElectionRestrictionTests(TestCase):
             with self.subTest(last=last):
                 self.assertEqual(
                     [("n2", RequestVoteResponse(5, granted))],
-                    Solo(log_of(1, 2)).hear("n2", RequestVote(5, last.index, last.term)),
+                    IsolatedRaftNode(log_of(1, 2)).hear("n2", RequestVote(5, last.index, last.term)),
                 )
-                [(_, answer)] = Solo(log_of(1, 2)).hear("n2", PreVote(5, last.index, last.term))
+                [(_, answer)] = IsolatedRaftNode(log_of(1, 2)).hear("n2", PreVote(5, last.index, last.term))
                 self.assertEqual(granted, answer.vote_granted)
 
     @pytest.mark.scenario("E6")
     def test_e6_only_what_is_persisted_is_claimed(self) -> None:
         """A candidate names the last entry on its disk, since the rest may be gone when it is needed."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.hear("n2", append(1, EntryId(1, 1), command(2, 1), command(3, 1)))
         sent = solo.time_out()
         self.assertEqual(PreVote(2, 1, 1), sent[0][1])
@@ -216,7 +216,7 @@ class ElectionRestrictionTests(TestCase):
     @pytest.mark.scenario("E6")
     def test_e6_voter_counts_what_it_has_in_memory(self) -> None:
         """A voter is the stricter the more it has: it answers when all of that is on disk."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.hear("n2", append(1, EntryId(1, 1), command(2, 1)))
         solo.tick(10)
         self.assertEqual([], of_kind(solo.hear("n3", RequestVote(2, 1, 1)), RequestVoteResponse))
@@ -226,13 +226,13 @@ class ElectionRestrictionTests(TestCase):
     @pytest.mark.scenario("D19")
     def test_d19_node_with_an_empty_log_does_not_vote(self) -> None:
         """A node without any entry may have forgotten a vote, or entries that are committed with its help (Section 3.8)."""
-        solo = Solo(())
+        solo = IsolatedRaftNode(())
         self.assertEqual([("n2", PreVoteResponse(0, False))], solo.hear("n2", PreVote(2, 9, 1)))
         self.assertEqual([("n2", RequestVoteResponse(2, False))], solo.hear("n2", RequestVote(2, 9, 1)))
 
     def test_a_node_with_an_empty_log_never_campaigns(self) -> None:
         """A node that is no member of anything never campaigns."""
-        solo = Solo(())
+        solo = IsolatedRaftNode(())
         self.assertEqual([], solo.tick(100))
         self.assertEqual((Role.FOLLOWER, 0), (solo.node.role, solo.term))
 
@@ -245,7 +245,7 @@ class PreVoteTests(TestCase):
         """Neither the one who asks nor the one who is asked changes term or vote."""
         for hard_state in (HardState(1), HardState(2, "n3"), HardState(9, "n2")):
             with self.subTest(hard_state=hard_state):
-                solo = Solo(hard_state=hard_state)
+                solo = IsolatedRaftNode(hard_state=hard_state)
                 solo.hear("n2", PreVote(3, 9, 1))
                 self.assertEqual((hard_state, []), (solo.state.hard_state, solo.done))
                 solo.time_out()
@@ -254,7 +254,7 @@ class PreVoteTests(TestCase):
     @pytest.mark.scenario("E14")
     def test_no_term_begins_without_a_majority_of_pre_votes(self) -> None:
         """Without a majority that has not heard a leader, the term stays as it is for ever."""
-        solo = Solo(log_of(configuration=FIVE))
+        solo = IsolatedRaftNode(log_of(configuration=FIVE))
         for _ in range(5):
             solo.time_out()
             solo.hear("n2", PreVoteResponse(2, True))
@@ -265,7 +265,7 @@ class PreVoteTests(TestCase):
     @pytest.mark.scenario("E14")
     def test_not_while_a_leader_is_heard(self) -> None:
         """A server grants a pre-vote only if it has not heard from a leader within the minimum election timeout."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.hear("n3", heartbeat(1))
         solo.tick(9)
         self.assertEqual([("n2", PreVoteResponse(1, False))], solo.hear("n2", PreVote(2, 9, 1)))
@@ -276,21 +276,23 @@ class PreVoteTests(TestCase):
     @pytest.mark.scenario("E14")
     def test_a_leader_grants_no_pre_votes(self) -> None:
         """A leader hears a leader: itself."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         self.assertEqual([("n2", PreVoteResponse(2, False))], solo.hear("n2", PreVote(9, 9, 1)))
 
     @pytest.mark.scenario("E13")
     def test_e13_granted_mirrors_the_term_asked_for(self) -> None:
         """The voter's own, lower term would look stale to the candidate."""
-        self.assertEqual([("n2", PreVoteResponse(9, True))], Solo().hear("n2", PreVote(9, 1, 1)))
+        self.assertEqual([("n2", PreVoteResponse(9, True))], IsolatedRaftNode().hear("n2", PreVote(9, 1, 1)))
 
     @pytest.mark.scenario("E13", "E15")
     def test_e13_stale_term_is_taught(self) -> None:
         """A pre-candidate whose term is behind learns the right one from the refusal, and asks again with it."""
-        solo = Solo(log_of(1))
+        solo = IsolatedRaftNode(log_of(1))
         solo.time_out()
-        self.assertEqual([("n2", PreVoteResponse(5, False))], Solo(hard_state=HardState(5)).hear("n2", PreVote(2, 2, 1)))
+        self.assertEqual(
+            [("n2", PreVoteResponse(5, False))], IsolatedRaftNode(hard_state=HardState(5)).hear("n2", PreVote(2, 2, 1))
+        )
         solo.hear("n2", PreVoteResponse(5, False))
         self.assertEqual((Role.FOLLOWER, 5), (solo.node.role, solo.term))
         self.assertEqual(PreVote(6, 2, 1), solo.time_out()[0][1])
@@ -298,7 +300,7 @@ class PreVoteTests(TestCase):
     @pytest.mark.scenario("E12")
     def test_e12_pre_vote_is_no_vote(self) -> None:
         """A late answer to the pre-vote elects nobody, though its term is the candidate's."""
-        solo = Solo(log_of(configuration=FIVE))
+        solo = IsolatedRaftNode(log_of(configuration=FIVE))
         solo.stand("n2", "n3")
         self.assertEqual(Role.CANDIDATE, solo.node.role)
         for voter in ("n2", "n3", "n4", "n5"):
@@ -307,7 +309,7 @@ class PreVoteTests(TestCase):
 
     def test_answers_for_other_terms_are_not_counted(self) -> None:
         """Each pre-vote is for one term."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.time_out()
         solo.hear("n2", PreVoteResponse(3, True))
         self.assertEqual(Role.PRE_CANDIDATE, solo.node.role)
@@ -315,7 +317,7 @@ class PreVoteTests(TestCase):
     @pytest.mark.scenario("E4")
     def test_e4_vote_of_an_earlier_term_is_not_counted(self) -> None:
         """A vote is for one term: a late answer to the last candidacy counts for nothing."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.stand()
         solo.stand()
         self.assertEqual((Role.CANDIDATE, 3), (solo.node.role, solo.term))
@@ -330,7 +332,7 @@ class StickinessTests(TestCase):
     @pytest.mark.scenario("E17", "M11")
     def test_e17_ignored_while_a_leader_is_heard(self) -> None:
         """Not even the term is looked at, whoever asks."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.hear("n3", heartbeat(1))
         solo.tick(9)
         self.assertEqual([], solo.hear("removed", RequestVote(9, 99, 8)))
@@ -341,7 +343,7 @@ class StickinessTests(TestCase):
     @pytest.mark.scenario("E17", "M11")
     def test_e17_leader_is_not_deposed(self) -> None:
         """A leader in contact with its followers is not deposed by a larger term."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         self.assertEqual([], solo.hear("n9", RequestVote(9, 99, 8)))
         self.assertEqual((Role.LEADER, 2), (solo.node.role, solo.term))
@@ -349,17 +351,17 @@ class StickinessTests(TestCase):
     @pytest.mark.scenario("E17")
     def test_e17_a_transfer_overrides_stickiness(self) -> None:
         """A leadership transfer is legitimate: RequestVote may override this with a special flag (Section 4.2.3)."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.hear("n3", heartbeat(1))
         self.assertEqual([("n2", RequestVoteResponse(2, True))], solo.hear("n2", RequestVote(2, 1, 1, leadership_transfer=True)))
 
     @pytest.mark.scenario("M18")
     def test_m18_requests_of_unknown_nodes_are_handled(self) -> None:
         """Servers process incoming requests without consulting their current configuration (Section 4.1)."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         [(_, answer)] = solo.hear("stranger", append(2, EntryId(1, 1), command(2, 2)))
         self.assertTrue(answer.success)
-        self.assertEqual([("other", RequestVoteResponse(3, True))], Solo().hear("other", RequestVote(3, 2, 2)))
+        self.assertEqual([("other", RequestVoteResponse(3, True))], IsolatedRaftNode().hear("other", RequestVote(3, 2, 2)))
 
 
 class ClusterTests(TestCase):
@@ -408,7 +410,7 @@ class ClusterTests(TestCase):
     @pytest.mark.scenario("E16", "N1")
     def test_e16_leader_that_can_send_but_not_hear(self) -> None:
         """A leader steps down if it receives no responses for an election timeout."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.tick(9)
         self.assertEqual(Role.LEADER, solo.node.role)
@@ -473,7 +475,7 @@ class BehindTests(TestCase):
     def test_a_leader_that_is_silent_is_not_named_any_more(self) -> None:
         """Clients would be sent to a node that is down; also by a node that cannot campaign itself."""
         for is_behind in (False, True):
-            solo = Solo()
+            solo = IsolatedRaftNode()
             solo.hear("n2", heartbeat(2))
             solo.node.set_behind(is_behind)
             self.assertEqual("n2", solo.node.leader_id)
@@ -482,14 +484,14 @@ class BehindTests(TestCase):
 
     def test_votes_do_not_depend_on_it(self) -> None:
         """A node that is behind still votes. Otherwise the other nodes could not elect a leader."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.node.set_behind(True)
         self.assertEqual([PreVoteResponse(2, True)], of_kind(solo.hear("n2", PreVote(2, 1, 1)), PreVoteResponse))
         self.assertEqual([RequestVoteResponse(2, True)], of_kind(solo.hear("n2", RequestVote(2, 1, 1)), RequestVoteResponse))
 
     def test_a_single_voter_that_is_behind_leads(self) -> None:
         """There are no others."""
-        solo = Solo(log_of(configuration=voters("n1")), fresh=True)
+        solo = IsolatedRaftNode(log_of(configuration=voters("n1")), fresh=True)
         solo.node.set_behind(True)
         solo.tick()
         self.assertEqual(Role.LEADER, solo.node.role)
@@ -497,7 +499,7 @@ class BehindTests(TestCase):
     @pytest.mark.scenario("T7")
     def test_t7_node_that_is_behind_ignores_timeout_now(self) -> None:
         """The leader may not know yet, and will ask again."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.hear("n2", heartbeat(2))
         solo.node.set_behind(True)
         self.assertEqual([], solo.hear("n2", TimeoutNow(2)))
@@ -544,7 +546,7 @@ class LeaderContactTests(TestCase):
     @pytest.mark.scenario("R11")
     def test_a_restart_forgets_no_leader(self) -> None:
         """If a voter could vote right after a restart, two leaders could serve lease reads at the same time."""
-        solo = Solo(fresh=True)
+        solo = IsolatedRaftNode(fresh=True)
         solo.tick(T - 1)
         self.assertEqual([("n2", PreVoteResponse(1, False))], solo.hear("n2", PreVote(9, 9, 9)))
         self.assertEqual([], solo.hear("n2", LATE))
@@ -566,14 +568,14 @@ class LeaderContactTests(TestCase):
 
     def test_a_single_voter_does_not_wait_after_a_restart(self) -> None:
         """There is nobody who could have led."""
-        solo = Solo(log_of(configuration=voters("n1")), fresh=True)
+        solo = IsolatedRaftNode(log_of(configuration=voters("n1")), fresh=True)
         solo.tick()
         self.assertEqual(Role.LEADER, solo.node.role)
 
     @pytest.mark.scenario("R11")
     def test_news_of_a_later_term_end_no_lease(self) -> None:
         """A late vote response raises the node's term, but the node still refuses votes while the leader's lease may last."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.hear("n3", heartbeat(2))
         solo.hear("n2", RequestVoteResponse(9, False))
         self.assertEqual((9, None), (solo.term, solo.node.leader_id))
@@ -582,7 +584,7 @@ class LeaderContactTests(TestCase):
 
     def test_a_deposed_leader_votes_at_once(self) -> None:
         """Its own lease ended when it stepped down, and it heard nobody else's."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         self.assertEqual([], solo.hear("n2", LATE))
         solo.tick(T)

@@ -19,7 +19,7 @@ from hraft.raft.types import (
     TimeoutNow,
 )
 from hraft.study.cluster import voters
-from tests.support.raft_solo import Solo, append, command, heartbeat, log_of
+from tests.support.isolated_raft_node import IsolatedRaftNode, append, command, heartbeat, log_of
 
 
 class AppendEntriesTests(TestCase):
@@ -29,7 +29,7 @@ class AppendEntriesTests(TestCase):
         """If the follower does not find an entry with prevLogIndex and prevLogTerm, then it refuses the new entries."""
         for prev in (EntryId(1, 5), EntryId(2, 3), EntryId(3, 4)):
             with self.subTest(prev=prev):
-                solo = Solo(log_of(1, 1, 2))
+                solo = IsolatedRaftNode(log_of(1, 1, 2))
                 [(_, answer)] = solo.hear("n2", append(3, prev, command(prev.index + 1, 3)))
                 self.assertEqual((False, 3, [1, 1, 1, 2]), (answer.success, answer.term, solo.terms))
 
@@ -38,7 +38,7 @@ class AppendEntriesTests(TestCase):
         """The first index of the conflicting term; past the end where the log is too short; and always where it ends."""
         for prev, conflict_index, conflict_term in ((EntryId(9, 9), 7, 0), (EntryId(3, 6), 4, 2), (EntryId(9, 3), 1, 1)):
             with self.subTest(prev=prev):
-                [(_, answer)] = Solo(log_of(1, 1, 2, 2, 2)).hear("n2", heartbeat(9, prev))
+                [(_, answer)] = IsolatedRaftNode(log_of(1, 1, 2, 2, 2)).hear("n2", heartbeat(9, prev))
                 self.assertEqual((False, prev.index), (answer.success, answer.prev_log_index))
                 self.assertEqual(
                     (conflict_index, conflict_term, 6), (answer.conflict_index, answer.conflict_term, answer.last_log_index)
@@ -47,7 +47,7 @@ class AppendEntriesTests(TestCase):
     @pytest.mark.scenario("L10")
     def test_l10_conflicts_are_replaced(self) -> None:
         """If an existing entry conflicts with a new one, the follower deletes it and all that follow it."""
-        solo = Solo(log_of(1, 1, 2, 2, 2))
+        solo = IsolatedRaftNode(log_of(1, 1, 2, 2, 2))
         [(_, answer)] = solo.hear("n2", append(3, EntryId(1, 3), command(4, 3)))
         self.assertEqual(([1, 1, 1, 3], 4), (solo.terms, answer.match_index))
         self.assertEqual((4, [4]), (solo.done[-1].truncate_from, [entry.index for entry in solo.done[-1].entries]))
@@ -55,14 +55,14 @@ class AppendEntriesTests(TestCase):
     @pytest.mark.scenario("L9")
     def test_l9_late_message_takes_nothing_away(self) -> None:
         """Entries that are there already are skipped; what follows them stays."""
-        solo = Solo(log_of(1, 1, 1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1, 1, 1))
         [(_, answer)] = solo.hear("n2", append(1, EntryId(1, 1), command(2, 1), command(3, 1)))
         self.assertEqual(([1] * 5, 3, 5), (solo.terms, answer.match_index, answer.last_log_index))
 
     @pytest.mark.scenario("L10")
     def test_l10_committed_entries_stay(self) -> None:
         """No correct leader replaces what is committed: whoever tries is not believed, and the node lives on."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.hear("n2", append(1, EntryId(1, 1), command(2, 1), command(3, 1), commit=2))
         reason = solo.refuses("n3", append(2, EntryId(1, 1), command(2, 2)))
         self.assertIn("entry 2 would replace a committed one", str(reason))
@@ -93,14 +93,14 @@ class AppendEntriesTests(TestCase):
             (InstallSnapshot(5, Snapshot(20, 5, members)), 0),
         ):
             with self.subTest(message=message):
-                solo = Solo((command(5, 3), command(6, 3), command(7, 3)), HardState(3), snapshot, snapshot.id)
+                solo = IsolatedRaftNode((command(5, 3), command(6, 3), command(7, 3)), HardState(3), snapshot, snapshot.id)
                 solo.hear("n2", heartbeat(3, EntryId(3, 7), commit=6))
                 solo.refuses("n3", message)
                 self.assertEqual(index, solo.node.contradicted_index)
                 if index:
                     self.assert_takes_no_part(solo)
 
-    def assert_takes_no_part(self, solo: Solo) -> None:
+    def assert_takes_no_part(self, solo: IsolatedRaftNode) -> None:
         for message in (
             append(6, EntryId(3, 7), command(8, 6), commit=8),
             InstallSnapshot(6, Snapshot(20, 6, voters("n1", "n2", "n3"))),
@@ -114,7 +114,7 @@ class AppendEntriesTests(TestCase):
     @pytest.mark.scenario("L7")
     def test_l7_commit_index_is_capped(self) -> None:
         """commitIndex = min(leaderCommit, index of last new entry): what lies behind it may not be the leader's."""
-        solo = Solo(log_of(1, 1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1, 1))
         for message, expected in (
             (heartbeat(2, EntryId(1, 1), commit=9), 1),
             (append(2, EntryId(1, 1), command(2, 1), commit=9), 2),
@@ -127,7 +127,7 @@ class AppendEntriesTests(TestCase):
     @pytest.mark.scenario("L19")
     def test_l19_applied_once_and_in_order(self) -> None:
         """Once a follower learns that an entry is committed, it applies it to its state machine, in log order."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.hear("n2", append(1, EntryId(1, 1), command(2, 1), command(3, 1), commit=2))
         solo.hear("n2", append(1, EntryId(1, 1), command(2, 1), command(3, 1), commit=2))
         solo.hear("n2", heartbeat(1, EntryId(1, 3), commit=3))
@@ -135,7 +135,7 @@ class AppendEntriesTests(TestCase):
 
     def test_long_logs_are_applied_in_pieces(self) -> None:
         """After a restart a whole log is committed at once: each Ready holds a bounded part of it."""
-        solo = Solo(log_of(*[1] * 10_000))
+        solo = IsolatedRaftNode(log_of(*[1] * 10_000))
         solo.hear("n2", heartbeat(1, EntryId(1, 10_001), commit=10_001))
         self.assertEqual(list(range(1, 10_002)), [entry.index for entry in solo.committed])
         self.assertEqual(4096, max(len(ready.committed) for ready in solo.readies))
@@ -146,11 +146,11 @@ class AppendEntriesTests(TestCase):
         snapshot = Snapshot(5, 1, voters("n1", "n2", "n3"))
         entries = tuple(command(index, 1) for index in range(2, 8))
         for prev in (EntryId(1, 1), ORIGIN):
-            solo = Solo((command(6, 1),), HardState(1), snapshot, snapshot.id)
+            solo = IsolatedRaftNode((command(6, 1),), HardState(1), snapshot, snapshot.id)
             sent = entries if prev.index else (log_of()[0], *entries)
             [(_, answer)] = solo.hear("n2", append(1, prev, *sent))
             self.assertEqual((True, 7, [1, 1]), (answer.success, answer.match_index, solo.terms))
-        solo = Solo((command(6, 1),), HardState(1), snapshot, snapshot.id)
+        solo = IsolatedRaftNode((command(6, 1),), HardState(1), snapshot, snapshot.id)
         [(_, answer)] = solo.hear("n2", append(1, EntryId(1, 1), command(2, 1), command(3, 1)))
         self.assertEqual((True, 3), (answer.success, answer.match_index))
         self.assertIn("another entry", str(solo.refuses("n2", append(3, EntryId(1, 4), command(5, 2), command(6, 2)))))
@@ -171,7 +171,7 @@ class AppendEntriesTests(TestCase):
             append(2, EntryId(1, 1), commit=-1),
         ):
             with self.subTest(message=message):
-                solo = Solo(log_of(1))
+                solo = IsolatedRaftNode(log_of(1))
                 self.assertIsNotNone(solo.refuses("n2", message))
                 self.assertEqual([1, 1], solo.terms)
 
@@ -184,7 +184,7 @@ class InstallSnapshotTests(TestCase):
 
     def test_a_snapshot_replaces_a_log_without_its_last_entry(self) -> None:
         """If the snapshot contains new information not in the log, the follower discards its entire log."""
-        solo = Solo(log_of(1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1))
         sent = solo.hear("n2", InstallSnapshot(3, Snapshot(9, 2, voters("n1", "n2"))))
         self.assertEqual([("n2", InstallSnapshotResponse(3, 9))], sent)
         self.assertEqual(Install(Snapshot(9, 2, voters("n1", "n2")), keep_suffix=False), solo.done[-1].install)
@@ -195,14 +195,14 @@ class InstallSnapshotTests(TestCase):
     @pytest.mark.scenario("S4")
     def test_s4_suffix_stays_where_it_continues(self) -> None:
         """If the follower has an entry with the same index and term, entries following the snapshot are still valid."""
-        solo = Solo(log_of(1, 1, 2, 2))
+        solo = IsolatedRaftNode(log_of(1, 1, 2, 2))
         solo.hear("n2", InstallSnapshot(3, Snapshot(4, 2, THREE)))
         self.assertEqual((True, [2]), (solo.done[-1].install and solo.done[-1].install.keep_suffix, solo.terms))
 
     @pytest.mark.scenario("S4")
     def test_s4_conflicting_suffix_goes(self) -> None:
         """Another term at the snapshot's last index: nothing after it can be trusted."""
-        solo = Solo(log_of(1, 1, 1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1, 1, 1))
         solo.hear("n2", InstallSnapshot(3, Snapshot(4, 2, THREE)))
         self.assertEqual((False, []), (solo.done[-1].install and solo.done[-1].install.keep_suffix, solo.terms))
         self.assertEqual((4, 2), (solo.node.last_index, solo.node.term_at(4)))
@@ -210,7 +210,7 @@ class InstallSnapshotTests(TestCase):
     @pytest.mark.scenario("S4")
     def test_s4_suffix_in_memory_only(self) -> None:
         """The entries after the snapshot are only in memory. So the log on disk is discarded, and they are saved again."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.hear("n3", append(1, EntryId(1, 1), command(2, 1)))
         solo.hear("n3", append(1, EntryId(1, 2), command(3, 1), command(4, 1)))
         solo.hear("n2", InstallSnapshot(2, Snapshot(3, 1, THREE)))
@@ -222,7 +222,7 @@ class InstallSnapshotTests(TestCase):
     @pytest.mark.scenario("S5")
     def test_s5_acknowledged_when_persisted(self) -> None:
         """As with entries, the answer vouches for the disk."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         self.assertEqual([], solo.hear("n2", InstallSnapshot(1, Snapshot(9, 1, THREE))))
         [(_, answer)] = solo.hear("n2", heartbeat(1, EntryId(1, 9)))
         self.assertEqual((True, 0), (answer.success, answer.match_index), "in memory, not on disk")
@@ -231,7 +231,7 @@ class InstallSnapshotTests(TestCase):
     @pytest.mark.scenario("S8")
     def test_s8_old_snapshot_is_ignored(self) -> None:
         """If the snapshot describes a prefix of the log, what the follower has stays, and it says how far it is."""
-        solo = Solo(log_of(1, 1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1, 1))
         solo.hear("n2", heartbeat(1, EntryId(1, 4), commit=4))
         for index in (2, 4):
             self.assertEqual(
@@ -243,7 +243,7 @@ class InstallSnapshotTests(TestCase):
     @pytest.mark.scenario("S13")
     def test_s13_second_snapshot_waits(self) -> None:
         """While one snapshot is being saved, the next one is ignored. The leader will send it again."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.hear("n2", InstallSnapshot(1, Snapshot(9, 1, THREE)))
         self.assertEqual([], solo.hear("n2", InstallSnapshot(1, Snapshot(20, 1, THREE))))
         self.assertEqual(9, solo.node.last_index)
@@ -254,7 +254,7 @@ class InstallSnapshotTests(TestCase):
     @pytest.mark.scenario("S7")
     def test_s7_entries_are_appended_while_a_snapshot_is_installed(self) -> None:
         """What comes after the snapshot is appended in memory, and goes to disk after it."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.hear("n2", InstallSnapshot(1, Snapshot(9, 1, THREE)))
         self.assertEqual([], solo.hear("n2", append(1, EntryId(1, 9), command(10, 1), commit=10)))
         self.assertEqual([10], [entry.index for entry in solo.committed])
@@ -264,7 +264,7 @@ class InstallSnapshotTests(TestCase):
 
     def test_no_campaign_before_it_is_on_disk(self) -> None:
         """Until then this node's log has a hole on disk."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.hear("n2", InstallSnapshot(1, Snapshot(9, 1, THREE)))
         solo.hear("n2", heartbeat(1, EntryId(1, 9)))
         self.assertEqual([], solo.time_out())
@@ -277,7 +277,7 @@ class InstallSnapshotTests(TestCase):
         bad.configuration.learners["n1"] = "x:1"  # type: ignore[index]
         for snapshot in (Snapshot(9, 3, THREE), Snapshot(0, 1, THREE), Snapshot(9, 0, THREE), bad):
             with self.subTest(snapshot=snapshot):
-                solo = Solo()
+                solo = IsolatedRaftNode()
                 self.assertIsNotNone(solo.refuses("n2", InstallSnapshot(2, snapshot)))
                 self.assertEqual(1, solo.node.last_index)
 
@@ -285,6 +285,6 @@ class InstallSnapshotTests(TestCase):
     def test_s14_carries_the_configuration(self) -> None:
         """The snapshot stores the latest configuration as of its last index, with the ids that are used up."""
         configuration = voters("n1", "n2", "n3", "n4").without("n4")
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.hear("n2", InstallSnapshot(3, Snapshot(9, 2, configuration)))
         self.assertEqual(("n4",), solo.node.state.configurations.at(9).removed)

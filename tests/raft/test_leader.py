@@ -24,9 +24,9 @@ from hraft.raft.types import (
 )
 from hraft.study.cluster import voters
 from tests.raft.raft_cluster import Cluster
-from tests.support.raft_solo import (
+from tests.support.isolated_raft_node import (
     THREE,
-    Solo,
+    IsolatedRaftNode,
     accepted,
     append,
     asks_for,
@@ -50,7 +50,7 @@ class ReplicationTests(TestCase):
 
     def test_appends_and_replicates(self) -> None:
         """The leader appends the command to its log as a new entry, then issues AppendEntries to each of the other servers."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         sent = solo.propose(b'{"a":1}')
         expected = AppendEntries(2, 2, 2, (command(3, 2, b'{"a":1}'),), 2)
@@ -58,7 +58,7 @@ class ReplicationTests(TestCase):
 
     def test_commits_with_a_majority(self) -> None:
         """A log entry is committed once the leader that created it has replicated it on a majority of the servers."""
-        solo = Solo(log_of(configuration=FIVE))
+        solo = IsolatedRaftNode(log_of(configuration=FIVE))
         solo.reign()
         solo.propose()
         solo.hear("n2", accepted(2, 3))
@@ -70,7 +70,7 @@ class ReplicationTests(TestCase):
 
     def test_commit_index_travels(self) -> None:
         """The leader includes the highest index it knows to be committed in future AppendEntries."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         self.assertEqual({2}, {message.leader_commit for message in of_kind(solo.tick(), AppendEntries)})
         self.assertEqual([], solo.tick(), "once each is enough")
@@ -79,7 +79,7 @@ class ReplicationTests(TestCase):
     @pytest.mark.scenario("L3")
     def test_l3_begins_with_a_no_op(self) -> None:
         """A new leader appends a no-op, so that it can commit what others left without any client (Section 6.4)."""
-        solo = Solo(log_of(1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1))
         sent = solo.lead()
         entries = of_kind(sent, AppendEntries)[0].entries
         self.assertEqual([(4, 2, EntryKind.NOOP)], [(entry.index, entry.term, entry.kind) for entry in entries])
@@ -89,7 +89,7 @@ class ReplicationTests(TestCase):
     @pytest.mark.scenario("L1")
     def test_l1_commits_only_own_term_by_counting(self) -> None:
         """An entry of an earlier term is not committed by counting replicas (Section 3.6.2, Figure 3.7)."""
-        solo = Solo(log_of(1, 1, configuration=FIVE))
+        solo = IsolatedRaftNode(log_of(1, 1, configuration=FIVE))
         solo.lead()
         for peer in ("n2", "n3", "n4", "n5"):
             solo.hear(peer, accepted(2, 3))
@@ -98,14 +98,14 @@ class ReplicationTests(TestCase):
     @pytest.mark.scenario("L2")
     def test_l2_earlier_entries_come_along(self) -> None:
         """Once an entry from the current term is committed, all prior entries are committed indirectly (Section 3.6.2)."""
-        solo = Solo(log_of(1, 1, 2, 3))
+        solo = IsolatedRaftNode(log_of(1, 1, 2, 3))
         solo.lead()
         solo.hear("n2", accepted(4, 6))
         self.assertEqual([1, 2, 3, 4, 5, 6], [entry.index for entry in solo.committed])
 
     def test_consistency_check_fails(self) -> None:
         """After a rejection, the leader decrements nextIndex and retries."""
-        solo = Solo(log_of(1, 1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1, 1))
         solo.lead()
         [(to, message)] = solo.hear("n2", refusal(2, 4, 3, last=2))
         self.assertEqual(
@@ -121,7 +121,7 @@ class ReplicationTests(TestCase):
             (2, refusal(9, 9, 3, 0, last=2), (1, 1, 1, 5, 5, 5, 8, 8)),  # Too short.
         ):
             with self.subTest(refused=refused):
-                solo = Solo(log_of(*leaders_log))
+                solo = IsolatedRaftNode(log_of(*leaders_log))
                 solo.lead()
                 [(_, message)] = solo.hear("n2", refused)
                 self.assertEqual(expected, message.prev_log_index)
@@ -129,7 +129,7 @@ class ReplicationTests(TestCase):
     @pytest.mark.scenario("L14")
     def test_l14_stale_refusal_is_ignored(self) -> None:
         """A refusal that was overtaken rewinds nobody, neither while probing nor while streaming."""
-        solo = Solo(log_of(1, 1, 1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1, 1, 1))
         solo.lead()
         solo.hear("n2", refusal(2, 5, 3, last=2))
         self.assertEqual([], solo.hear("n2", refusal(2, 5, 3, last=2)), "the probe is at 2 now")
@@ -141,7 +141,7 @@ class ReplicationTests(TestCase):
     @pytest.mark.scenario("L8")
     def test_l8_match_index_never_falls(self) -> None:
         """Answers that come late or twice take nothing back."""
-        solo = Solo(log_of(1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1))
         solo.lead()
         for index in (4, 2, 3, 0, 4, 1):
             solo.hear("n2", accepted(2, index))
@@ -149,7 +149,7 @@ class ReplicationTests(TestCase):
 
     def test_lost_last_message_is_sent_again(self) -> None:
         """If followers crash or messages are lost, the leader retries AppendEntries indefinitely: a heartbeat shows the gap."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.propose()
         beat = of_kind(solo.tick(3), AppendEntries, "n2")[-1]
@@ -159,14 +159,14 @@ class ReplicationTests(TestCase):
 
     def test_lost_answer_shows_in_the_next_heartbeat(self) -> None:
         """A heartbeat is answered for all that is on the follower's disk."""
-        follower = Solo(log_of(1, 1))
+        follower = IsolatedRaftNode(log_of(1, 1))
         [(_, answer)] = follower.hear("n2", heartbeat(2, EntryId(1, 3)))
         self.assertEqual((True, 3), (answer.success, answer.match_index))
 
     @pytest.mark.scenario("L17")
     def test_l17_window_is_bounded(self) -> None:
         """A follower that does not answer is sent no more than its window holds, then heartbeats."""
-        solo = Solo(settings=Settings(10, 3, inflight_messages_count=3))
+        solo = IsolatedRaftNode(settings=Settings(10, 3, inflight_messages_count=3))
         solo.reign()
         sent = [message for _ in range(10) for message in of_kind(solo.propose(), AppendEntries, "n2")]
         self.assertEqual([3, 4, 5], [message.entries[0].index for message in sent])
@@ -177,7 +177,7 @@ class ReplicationTests(TestCase):
     @pytest.mark.scenario("L17")
     def test_l17_window_counts_bytes(self) -> None:
         """Large entries fill the window sooner."""
-        solo = Solo(settings=Settings(10, 3, inflight_bytes=1000))
+        solo = IsolatedRaftNode(settings=Settings(10, 3, inflight_bytes=1000))
         solo.reign()
         sent = [message for _ in range(5) for message in of_kind(solo.propose(b"x" * 900), AppendEntries, "n2")]
         self.assertEqual([3, 4], [message.entries[0].index for message in sent])
@@ -185,7 +185,7 @@ class ReplicationTests(TestCase):
     @pytest.mark.scenario("L17")
     def test_l17_dead_follower_is_probed(self) -> None:
         """One message per heartbeat, whatever gathers here."""
-        solo = Solo(settings=Settings(10, 3, append_entries_count=5))
+        solo = IsolatedRaftNode(settings=Settings(10, 3, append_entries_count=5))
         solo.lead()
         solo.hear("n3", accepted(2, 2))
         sent = []
@@ -200,7 +200,7 @@ class ReplicationTests(TestCase):
     @pytest.mark.scenario("L15")
     def test_l15_large_tails_are_split(self) -> None:
         """Limits on one message split, and skip nothing."""
-        solo = Solo(log_of(*[1] * 20), settings=Settings(10, 3, append_entries_count=4))
+        solo = IsolatedRaftNode(log_of(*[1] * 20), settings=Settings(10, 3, append_entries_count=4))
         solo.lead()
         sent = of_kind(solo.hear("n2", refusal(2, 21, 2)), AppendEntries)
         sent += of_kind(solo.hear("n2", accepted(2, 5, prev=1)), AppendEntries)
@@ -213,7 +213,7 @@ class ReplicationTests(TestCase):
     @pytest.mark.scenario("L18")
     def test_l18_uncommitted_tail_is_bounded(self) -> None:
         """A leader without a quorum takes in so much and no more; what it refuses is certainly not done."""
-        solo = Solo(settings=Settings(10, 3, uncommitted_entries_count=4))
+        solo = IsolatedRaftNode(settings=Settings(10, 3, uncommitted_entries_count=4))
         solo.lead()
         for _ in range(2):
             solo.propose()
@@ -227,7 +227,7 @@ class ReplicationTests(TestCase):
     def test_l18_uncommitted_bytes_are_bounded(self) -> None:
         """Bytes count, too, also those that an earlier leader left; what is committed is taken off again."""
         entries = (*log_of(), command(2, 1, b"x" * 1000))
-        solo = Solo(entries, settings=Settings(10, 3, uncommitted_bytes=1500))
+        solo = IsolatedRaftNode(entries, settings=Settings(10, 3, uncommitted_bytes=1500))
         solo.lead()
         solo.propose(b"x" * 300)
         with self.assertRaisesRegex(ProposalDropped, "waiting to be committed"):
@@ -239,7 +239,7 @@ class ReplicationTests(TestCase):
 
     def test_only_leaders_take_commands(self) -> None:
         """Others say who leads (Section 6.2)."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         with self.assertRaises(NotLeader) as caught:
             solo.propose()
         self.assertIsNone(caught.exception.leader_id)
@@ -251,7 +251,7 @@ class ReplicationTests(TestCase):
     @pytest.mark.scenario("L16")
     def test_l16_impossible_answers_are_dropped(self) -> None:
         """What no correct follower says moves nothing, and nothing is raised."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         for answer in (accepted(2, 99), accepted(2, 2, prev=99), accepted(2, 2, read_round=7)):
             self.assertIsNotNone(solo.refuses("n2", answer))
@@ -262,10 +262,10 @@ class ReplicationTests(TestCase):
 
     def test_answers_to_an_earlier_reign_are_ignored(self) -> None:
         """A follower's answer to somebody who is no leader any more moves nothing."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         self.assertEqual([], solo.hear("n2", accepted(1, 1)))
 
-    def follower(self, solo: Solo, peer: str = "n2"):
+    def follower(self, solo: IsolatedRaftNode, peer: str = "n2"):
         return solo.node.status().followers[peer]
 
 
@@ -321,7 +321,7 @@ class SnapshotTests(TestCase):
         self.assertEqual([], solo.act(lambda: solo.node.snapshot_failed("n2")))
         self.assertEqual(1, len(of_kind(solo.tick(3), InstallSnapshot)))
         solo.act(lambda: solo.node.snapshot_failed("stranger"))
-        Solo().node.snapshot_failed("n2")
+        IsolatedRaftNode().node.snapshot_failed("n2")
 
     @pytest.mark.scenario("S8", "S9")
     def test_s9_silent_transfer_is_wished_for_again(self) -> None:
@@ -393,7 +393,7 @@ class SnapshotTests(TestCase):
         """A follower that reached the log some other way is fed from there, and not by a snapshot it has no use for."""
         snapshot = Snapshot(5, 1, THREE)
         entries = tuple(command(index, 1) for index in range(4, 8))
-        solo = Solo(entries, HardState(1), snapshot, EntryId(1, 3))
+        solo = IsolatedRaftNode(entries, HardState(1), snapshot, EntryId(1, 3))
         solo.lead()
         [wish] = of_kind(solo.hear("n2", asks_for(2, 7)), InstallSnapshot)
         self.assertEqual(5, wish.snapshot.index)
@@ -403,7 +403,7 @@ class SnapshotTests(TestCase):
     @pytest.mark.scenario("L17")
     def test_full_window_and_compacted_meanwhile(self) -> None:
         """All that was in the window is lost, and compacted away since: a snapshot is what helps, however full the window."""
-        solo = Solo(settings=Settings(10, 3, inflight_messages_count=2))
+        solo = IsolatedRaftNode(settings=Settings(10, 3, inflight_messages_count=2))
         solo.reign()
         for _ in range(6):
             solo.propose()
@@ -419,7 +419,7 @@ class TransferTests(TestCase):
     @pytest.mark.scenario("T1")
     def test_t1_target_is_brought_up_to_date_first(self) -> None:
         """The prior leader stops accepting, updates the target's log to match its own, then sends TimeoutNow."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.propose()
         self.assertEqual([], of_kind(solo.act(lambda: solo.node.transfer("n2")), TimeoutNow))
@@ -430,7 +430,7 @@ class TransferTests(TestCase):
     @pytest.mark.scenario("T1")
     def test_t1_caught_up_target_gets_timeout_now_at_once(self) -> None:
         """Nothing to wait for; and told again now and then, since the message may be lost."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         self.assertEqual([TimeoutNow(2)], of_kind(solo.act(lambda: solo.node.transfer("n2")), TimeoutNow))
         self.assertEqual([TimeoutNow(2)] * 3, of_kind(solo.tick(9), TimeoutNow))
@@ -438,7 +438,7 @@ class TransferTests(TestCase):
     @pytest.mark.scenario("T1")
     def test_t1_given_up_after_an_election_timeout(self) -> None:
         """If the transfer does not complete after about an election timeout, the leader aborts and resumes accepting requests."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.propose()
         solo.act(lambda: solo.node.transfer("n2"))
@@ -454,7 +454,7 @@ class TransferTests(TestCase):
     @pytest.mark.scenario("T7")
     def test_t7_only_a_voter_that_can_serve_takes_over(self) -> None:
         """Of several voters with the whole log, one may be down, and another may still have to load a snapshot."""
-        solo = Solo(log_of(configuration=voters("n1", "n2", "n3", "n4")))
+        solo = IsolatedRaftNode(log_of(configuration=voters("n1", "n2", "n3", "n4")))
         solo.reign()
         for _ in range(10):
             solo.tick()
@@ -466,7 +466,7 @@ class TransferTests(TestCase):
     @pytest.mark.scenario("T7")
     def test_t7_refused_while_the_target_is_behind(self) -> None:
         """Clients would wait until it has loaded its snapshot. Refused for now, and without a pause for writes."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         for peer in ("n2", "n3"):
             solo.hear(peer, replace(accepted(2, 2), is_behind=True))
@@ -481,7 +481,7 @@ class TransferTests(TestCase):
     @pytest.mark.scenario("T7")
     def test_t7_a_received_snapshot_has_to_be_loaded_first(self) -> None:
         """Its receipt says nothing of the state machine, so the leader waits for the answer to a heartbeat."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.hear("n2", InstallSnapshotResponse(2, 2))
         with self.assertRaises(ChangeRefused):
@@ -490,7 +490,7 @@ class TransferTests(TestCase):
     @pytest.mark.scenario("T1", "D19")
     def test_d19_wiped_target_gets_no_timeout_now(self) -> None:
         """The target has lost its acknowledged entries with its disk. The leader has noticed that it would not campaign."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.hear("n2", AppendEntriesResponse(2, False, 2))
         self.assertEqual([], of_kind(solo.act(lambda: solo.node.transfer("n2")), TimeoutNow))
@@ -499,7 +499,7 @@ class TransferTests(TestCase):
     @pytest.mark.scenario("T2")
     def test_t2_nothing_is_taken_in_meanwhile(self) -> None:
         """Commands and changes are refused while leadership is being handed over; reads are not."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.transfer("n2"))
         with self.assertRaisesRegex(ProposalDropped, "being transferred to n2"):
@@ -513,7 +513,7 @@ class TransferTests(TestCase):
     @pytest.mark.scenario("T3")
     def test_t3_impossible_targets_are_refused(self) -> None:
         """Itself, strangers, learners, removed members: an error at once."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.add_learner("n4", "n4:1"))
         solo.all_accept()
@@ -524,7 +524,7 @@ class TransferTests(TestCase):
 
     def test_a_learner_is_never_the_best_target(self) -> None:
         """Even where it is ahead of all voters."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.add_learner("n4", "n4:1", is_replica=True))
         solo.hear("n4", accepted(2, 3))
@@ -533,13 +533,13 @@ class TransferTests(TestCase):
 
     def test_best_target_is_chosen(self) -> None:
         """Without a named target, the leader chooses the responsive voter with the longest log."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.propose()
         solo.hear("n3", accepted(2, 3))
         sent = solo.act(lambda: solo.node.transfer(None))
         self.assertIn(("n3", TimeoutNow(2)), sent)
-        lonely = Solo(log_of(configuration=voters("n1")))
+        lonely = IsolatedRaftNode(log_of(configuration=voters("n1")))
         lonely.tick()
         with self.assertRaisesRegex(ChangeRefused, "no other voter responds"):
             lonely.act(lambda: lonely.node.transfer(None))
@@ -547,7 +547,7 @@ class TransferTests(TestCase):
     @pytest.mark.scenario("T6")
     def test_t6_only_a_leader_transfers_its_leadership(self) -> None:
         """Whoever does not lead says so at once, also in the middle of an election."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         for prepare in (lambda: None, solo.time_out, solo.stand):
             prepare()
             with self.assertRaises(NotLeader):
@@ -555,7 +555,7 @@ class TransferTests(TestCase):
 
     def test_target_campaigns_at_once(self) -> None:
         """TimeoutNow has the effect of the election timer firing: without a pre-vote, with the flag that overrides stickiness."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.hear("n2", heartbeat(1, EntryId(1, 1)))
         sent = solo.hear("n2", TimeoutNow(1))
         self.assertEqual([("n2", RequestVote(2, 1, 1, True)), ("n3", RequestVote(2, 1, 1, True))], sent)
@@ -565,7 +565,7 @@ class TransferTests(TestCase):
     @pytest.mark.scenario("T4")
     def test_t4_not_with_a_dirty_disk(self) -> None:
         """What is not on disk could be lost: the target waits until it is asked again."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.hear("n2", append(1, EntryId(1, 1), command(2, 1)))
         self.assertEqual([], solo.hear("n2", TimeoutNow(1)))
         self.assertEqual(Role.FOLLOWER, solo.node.role)
@@ -575,14 +575,16 @@ class TransferTests(TestCase):
 
     def test_only_the_leader_hands_over(self) -> None:
         """Nobody else can make a follower campaign."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.hear("n2", heartbeat(1, EntryId(1, 1)))
         self.assertIn("n3 does not lead term 1", str(solo.refuses("n3", TimeoutNow(1))))
         self.assertEqual(Role.FOLLOWER, solo.node.role)
 
     def test_removed_nodes_do_not_take_over(self) -> None:
         """A server that is no voter has nothing to take over."""
-        solo = Solo((*log_of(configuration=voters("n2")), configuration_entry(2, 1, voters("n2").with_learner("n1", "n1:1"))))
+        solo = IsolatedRaftNode(
+            (*log_of(configuration=voters("n2")), configuration_entry(2, 1, voters("n2").with_learner("n1", "n1:1")))
+        )
         solo.hear("n2", heartbeat(1, EntryId(1, 2)))
         solo.hear("n2", TimeoutNow(1))
         self.assertEqual(Role.FOLLOWER, solo.node.role)

@@ -27,7 +27,7 @@ from hraft.raft.types import (
     size_of,
 )
 from hraft.study.cluster import Disk, first_entry, voters
-from tests.support.raft_solo import command, configuration_entry
+from tests.support.isolated_raft_node import command, configuration_entry
 
 
 def entry(index: int, term: int, size_bytes: int = 0) -> Entry:

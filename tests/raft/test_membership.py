@@ -22,7 +22,16 @@ from hraft.raft.types import (
 )
 from hraft.study.cluster import voters
 from tests.raft.raft_cluster import Cluster
-from tests.support.raft_solo import Solo, accepted, append, command, configuration_entry, heartbeat, log_of, of_kind
+from tests.support.isolated_raft_node import (
+    IsolatedRaftNode,
+    accepted,
+    append,
+    command,
+    configuration_entry,
+    heartbeat,
+    log_of,
+    of_kind,
+)
 
 THREE = voters("n1", "n2", "n3")
 
@@ -33,7 +42,7 @@ class SafetyTests(TestCase):
     @pytest.mark.scenario("M3")
     def test_m3_in_force_when_appended(self) -> None:
         """A server always uses the latest configuration in its log, regardless of whether the entry is committed."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         four = voters("n1", "n2", "n3", "n4")
         solo.hear("n2", append(2, EntryId(1, 1), configuration_entry(2, 2, four)))
         self.assertEqual((four, False), (solo.node.configuration, solo.node.status().configuration_committed))
@@ -42,7 +51,7 @@ class SafetyTests(TestCase):
     @pytest.mark.scenario("M3")
     def test_m3_falls_back_on_truncation(self) -> None:
         """A server must be prepared to fall back to the previous configuration in its log (Section 4.1)."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.hear("n2", append(2, EntryId(1, 1), configuration_entry(2, 2, voters("n1", "n2", "n3", "n4"))))
         solo.hear("n3", append(3, EntryId(1, 1), command(2, 3)))
         self.assertEqual(THREE, solo.node.configuration)
@@ -50,7 +59,7 @@ class SafetyTests(TestCase):
     @pytest.mark.scenario("M4")
     def test_m4_falls_back_on_the_snapshot(self) -> None:
         """Where the log begins after the last configuration, the snapshot knows it."""
-        solo = Solo((command(6, 1),), HardState(1), Snapshot(5, 1, THREE), EntryId(1, 5))
+        solo = IsolatedRaftNode((command(6, 1),), HardState(1), Snapshot(5, 1, THREE), EntryId(1, 5))
         solo.hear("n2", append(2, EntryId(1, 6), configuration_entry(7, 2, voters("n1", "n2", "n3", "n4"))))
         solo.hear("n3", append(3, EntryId(1, 6), command(7, 3)))
         self.assertEqual(THREE, solo.node.configuration)
@@ -58,7 +67,7 @@ class SafetyTests(TestCase):
     @pytest.mark.scenario("M1")
     def test_m1_one_change_at_a_time(self) -> None:
         """Cluster changes are refused until the previous one is committed, whatever their kind."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.add_learner("n4", "n4:1"))
         for change in (
@@ -76,7 +85,7 @@ class SafetyTests(TestCase):
     @pytest.mark.scenario("M2")
     def test_m2_not_before_the_own_no_op(self) -> None:
         """No change before an entry of the leader's own term is committed: the known bug of single-server changes."""
-        solo = Solo(log_of(1))
+        solo = IsolatedRaftNode(log_of(1))
         solo.lead()
         with self.assertRaisesRegex(ChangeRefused, "has not yet committed an entry of its own term") as caught:
             solo.act(lambda: solo.node.remove("n3"))
@@ -87,7 +96,7 @@ class SafetyTests(TestCase):
     @pytest.mark.scenario("M2")
     def test_m2_not_even_where_all_earlier_entries_are_committed(self) -> None:
         """What counts is an entry of the leader's own term, which is one more than it had as a follower."""
-        solo = Solo(log_of(1))
+        solo = IsolatedRaftNode(log_of(1))
         solo.hear("n2", heartbeat(1, EntryId(1, 2), commit=2))
         solo.lead()
         self.assertEqual((2, 3), (solo.node.commit_index, solo.node.last_index))
@@ -97,7 +106,7 @@ class SafetyTests(TestCase):
 
     def test_only_the_leader_changes_members(self) -> None:
         """Everybody else says who leads."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         for change in (
             lambda: solo.node.add_learner("n4", "n4:1"),
             lambda: solo.node.remove("n3"),
@@ -109,7 +118,7 @@ class SafetyTests(TestCase):
     def test_previous_leaders_change_counts(self) -> None:
         """A change that an earlier leader left uncommitted is in force, and in the way of the next, until it is committed."""
         four = voters("n1", "n2", "n3", "n4")
-        solo = Solo((*log_of(), configuration_entry(2, 1, four)))
+        solo = IsolatedRaftNode((*log_of(), configuration_entry(2, 1, four)))
         solo.lead()
         self.assertEqual({"n2", "n3", "n4"}, set(solo.node.status().followers))
         solo.hear("n2", accepted(2, 3))
@@ -120,7 +129,7 @@ class SafetyTests(TestCase):
     @pytest.mark.scenario("M13")
     def test_m13_refusals_are_final(self) -> None:
         """What can never be done is told apart from what can be tried again."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         with self.assertRaises(ChangeRefused) as caught:
             solo.act(lambda: solo.node.add_learner("n4", "n2:1"))
@@ -130,15 +139,15 @@ class SafetyTests(TestCase):
 class CatchUpTests(TestCase):
     """Section 4.2.1: catching up new servers."""
 
-    def leader_with_learner(self) -> Solo:
-        solo = Solo()
+    def leader_with_learner(self) -> IsolatedRaftNode:
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.add_learner("n4", "n4:1"))
         for peer in ("n2", "n3"):
             solo.hear(peer, accepted(2, 3))
         return solo
 
-    def keep(self, solo: Solo) -> None:
+    def keep(self, solo: IsolatedRaftNode) -> None:
         """The two other voters go on answering."""
         for peer in ("n2", "n3"):
             solo.hear(peer, accepted(2, solo.node.last_index))
@@ -166,7 +175,9 @@ class CatchUpTests(TestCase):
     @pytest.mark.scenario("M19")
     def test_m19_learner_does_not_campaign(self) -> None:
         """It has no vote of its own to win with."""
-        solo = Solo((*log_of(configuration=voters("n2")), configuration_entry(2, 1, voters("n2").with_learner("n1", "n1:1"))))
+        solo = IsolatedRaftNode(
+            (*log_of(configuration=voters("n2")), configuration_entry(2, 1, voters("n2").with_learner("n1", "n1:1")))
+        )
         self.assertEqual([], solo.tick(100))
 
     @pytest.mark.scenario("M7")
@@ -235,7 +246,7 @@ class CatchUpTests(TestCase):
     @pytest.mark.scenario("M7")
     def test_m7_replica_is_promoted_by_hand_alone(self) -> None:
         """However near it is; and then as any learner, once it is near."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.add_learner("n4", "n4:1", True))
         self.keep(solo)
@@ -277,7 +288,7 @@ class RemovalTests(TestCase):
     @pytest.mark.scenario("M10")
     def test_m10_leader_leads_until_its_removal_is_committed(self) -> None:
         """A leader manages a cluster that does not include itself: it replicates but does not count itself in majorities."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         sent = solo.act(lambda: solo.node.remove("n1"))
         self.assertEqual(["n2", "n3"], [to for to, _ in sent])
@@ -291,7 +302,7 @@ class RemovalTests(TestCase):
     @pytest.mark.scenario("M10")
     def test_m10_takes_no_commands_meanwhile(self) -> None:
         """What it appends now it may not be able to commit."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.remove("n1"))
         with self.assertRaisesRegex(ProposalDropped, "being removed"):
@@ -312,7 +323,7 @@ class RemovalTests(TestCase):
     @pytest.mark.scenario("E21")
     def test_e21_own_vote_does_not_count(self) -> None:
         """A server that is not part of its own latest configuration does not count its own vote (Section 4.2.2)."""
-        solo = Solo((*log_of(), configuration_entry(2, 1, THREE.without("n1"))))
+        solo = IsolatedRaftNode((*log_of(), configuration_entry(2, 1, THREE.without("n1"))))
         solo.time_out()
         solo.hear("n2", PreVoteResponse(2, True))
         self.assertEqual(Role.PRE_CANDIDATE, solo.node.role, "one of n2 and n3 is no majority of them")
@@ -353,7 +364,7 @@ class RemovalTests(TestCase):
     @pytest.mark.scenario("M14")
     def test_m14_a_removed_node_is_sent_nothing(self) -> None:
         """Nothing is sent to a removed server any more, nor do its late answers count."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.remove("n3"))
         self.assertEqual({"n2"}, {to for to, _ in solo.tick(10)} | {"n2"})
@@ -363,7 +374,7 @@ class RemovalTests(TestCase):
     @pytest.mark.scenario("M9")
     def test_m9_removal_may_not_cost_the_quorum(self) -> None:
         """With n2 silent, the rest without n3 could not commit anything."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         for _ in range(9):
             solo.tick()
@@ -377,7 +388,7 @@ class RemovalTests(TestCase):
     @pytest.mark.scenario("M9")
     def test_m9_a_voter_that_lags_carries_no_quorum(self) -> None:
         """n2 is heard, but its log ends before the leader's by more than can be made up for at once."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.hear("n3", accepted(2, 2))
         for number in range(3):
@@ -393,7 +404,7 @@ class RemovalTests(TestCase):
     @pytest.mark.scenario("M9")
     def test_m9_a_voter_whose_disk_is_full_carries_no_quorum(self) -> None:
         """n2 answers every heartbeat, and is near; but no entry, and so no configuration, would be committed with it."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         for voter in ("n2", "n3"):
             solo.hear(voter, accepted(2, 2))

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from hraft.errors import ChangeRefused
-from tests.support.raft_solo import Solo, accepted
+from tests.support.isolated_raft_node import IsolatedRaftNode, accepted
 
 
 @pytest.mark.scenario("M9")
 def test_m9_a_voter_with_an_unknown_log_carries_no_quorum() -> None:
     """It counts as responding for the first election timeout, but may be down or far behind."""
-    solo = Solo()
+    solo = IsolatedRaftNode()
     solo.lead()
     solo.hear("n3", accepted(2, 2))
     with pytest.raises(ChangeRefused, match="no quorum: n2 has not yet shown this leader which entries it has"):

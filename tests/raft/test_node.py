@@ -32,7 +32,18 @@ from hraft.raft.types import (
 )
 from hraft.study.cluster import Disk, voters
 from tests.raft.raft_cluster import Cluster
-from tests.support.raft_solo import THREE, Solo, accepted, append, asks_for, command, compacted_leader, heartbeat, log_of, of_kind
+from tests.support.isolated_raft_node import (
+    THREE,
+    IsolatedRaftNode,
+    accepted,
+    append,
+    asks_for,
+    command,
+    compacted_leader,
+    heartbeat,
+    log_of,
+    of_kind,
+)
 
 
 class TermTests(TestCase):
@@ -49,7 +60,7 @@ class TermTests(TestCase):
             TimeoutNow(5),
         ):
             with self.subTest(message=message):
-                solo = Solo()
+                solo = IsolatedRaftNode()
                 if isinstance(message, TimeoutNow):
                     self.assertIsNotNone(solo.refuses("n2", message))
                 else:
@@ -58,9 +69,9 @@ class TermTests(TestCase):
 
     def test_leader_or_candidate_steps_down(self) -> None:
         """If a candidate or leader discovers that its term is out of date, it immediately reverts to follower state."""
-        for prepare in (Solo.stand, Solo.lead):
+        for prepare in (IsolatedRaftNode.stand, IsolatedRaftNode.lead):
             with self.subTest(prepare=prepare.__name__):
-                solo = Solo()
+                solo = IsolatedRaftNode()
                 prepare(solo)
                 solo.hear("n2", heartbeat(9))
                 self.assertEqual((Role.FOLLOWER, 9, "n2"), (solo.node.role, solo.term, solo.node.leader_id))
@@ -68,7 +79,7 @@ class TermTests(TestCase):
     @pytest.mark.scenario("E15")
     def test_stale_request_is_refused(self) -> None:
         """If a server receives a request with a stale term number, it rejects the request: with its own term in the answer."""
-        solo = Solo(hard_state=HardState(7))
+        solo = IsolatedRaftNode(hard_state=HardState(7))
         [(to, answer)] = solo.hear("n2", heartbeat(3))
         self.assertEqual(("n2", 7, False), (to, answer.term, answer.success))
         self.assertEqual([("n2", RequestVoteResponse(7, False))], solo.hear("n2", RequestVote(3, 99, 3)))
@@ -76,22 +87,22 @@ class TermTests(TestCase):
 
     def test_messages_of_term_0_are_dropped(self) -> None:
         """Terms begin at 1: a message of term 0 is dropped."""
-        self.assertIn("term 0 is implausible", str(Solo().refuses("n2", heartbeat(0))))
+        self.assertIn("term 0 is implausible", str(IsolatedRaftNode().refuses("n2", heartbeat(0))))
 
     def test_messages_to_other_nodes_are_dropped(self) -> None:
         """A node drops messages to other nodes, and its own."""
-        self.assertIsNotNone(Solo().refuses("n1", heartbeat(1)))
+        self.assertIsNotNone(IsolatedRaftNode().refuses("n1", heartbeat(1)))
 
     @pytest.mark.scenario("E9")
     def test_term_never_falls(self) -> None:
         """Nothing that is stale takes the term back."""
-        solo = Solo(hard_state=HardState(7))
+        solo = IsolatedRaftNode(hard_state=HardState(7))
         for message in (heartbeat(3), RequestVoteResponse(3, True), AppendEntriesResponse(3, True, 0), PreVoteResponse(3, False)):
             solo.hear("n2", message)
             self.assertEqual(7, solo.term)
 
 
-@pytest.mark.parametrize("begin", [Solo.reign, lambda solo: None], ids=["leader", "follower"])
+@pytest.mark.parametrize("begin", [IsolatedRaftNode.reign, lambda solo: None], ids=["leader", "follower"])
 @pytest.mark.parametrize(
     "message",
     [
@@ -105,12 +116,12 @@ class TermTests(TestCase):
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_one_message_does_not_use_up_the_terms(message: Message, begin: Callable[[Solo], object]) -> None:
+def test_one_message_does_not_use_up_the_terms(message: Message, begin: Callable[[IsolatedRaftNode], object]) -> None:
     """A node that adopted the highest possible term could never elect a leader again.
 
     A large but plausible term is accepted.
     """
-    solo = Solo()
+    solo = IsolatedRaftNode()
     begin(solo)
     term = solo.term
     assert "implausible" in (solo.refuses("n2", message) or "")
@@ -128,7 +139,7 @@ class PersistenceTests(TestCase):
     @pytest.mark.scenario("E1")
     def test_e1_vote_is_on_disk_before_the_answer(self) -> None:
         """The current term and vote must be persisted before responding to RPCs, to prevent voting twice."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         self.assertEqual([], solo.hear("n2", RequestVote(2, 1, 1)))
         self.assertEqual(HardState(2, "n2"), solo.saving and solo.saving.hard_state)
         self.assertEqual([("n2", RequestVoteResponse(2, True))], solo.save())
@@ -136,19 +147,19 @@ class PersistenceTests(TestCase):
     @pytest.mark.scenario("E1")
     def test_e1_candidacy_is_on_disk_before_requests(self) -> None:
         """A candidate that forgot its vote for itself could give it away."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         self.assertEqual([], of_kind(solo.stand("n2"), RequestVote))
         self.assertEqual([RequestVote(2, 1, 1)] * 2, of_kind(solo.save(), RequestVote))
 
     @pytest.mark.scenario("E3")
     def test_e3_own_vote_counts_when_it_is_on_disk(self) -> None:
         """A vote counts only when it is durable. This includes the candidate's own vote, even in a cluster of one."""
-        solo = Solo(log_of(configuration=voters("n1")), saves=False)
+        solo = IsolatedRaftNode(log_of(configuration=voters("n1")), saves=False)
         solo.tick()
         self.assertEqual((Role.CANDIDATE, {}), (solo.node.role, solo.state.campaign and solo.state.campaign.votes))
         solo.save()
         self.assertEqual(Role.LEADER, solo.node.role)
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.stand()
         solo.hear("n2", RequestVoteResponse(2, True))
         self.assertEqual(Role.CANDIDATE, solo.node.role, "this cannot have been sent, but it must not be enough")
@@ -156,7 +167,7 @@ class PersistenceTests(TestCase):
     @pytest.mark.scenario("E3")
     def test_e3_vote_of_an_earlier_candidacy_saved_late(self) -> None:
         """The save that is done is the one of term 2; the vote of term 3 is not on disk yet."""
-        solo = Solo(log_of(configuration=voters("n1")), saves=False)
+        solo = IsolatedRaftNode(log_of(configuration=voters("n1")), saves=False)
         solo.tick()
         solo.hear("n9", AppendEntriesResponse(2, False, 0))
         solo.hear("n9", RequestVoteResponse(5, False))
@@ -170,7 +181,7 @@ class PersistenceTests(TestCase):
     @pytest.mark.scenario("L6")
     def test_l6_entries_are_on_disk_before_the_answer(self) -> None:
         """Entries are acknowledged when they are on disk; what is appended meanwhile waits for the next save."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         self.assertEqual([], solo.hear("n2", append(1, EntryId(1, 1), command(2, 1))))
         self.assertEqual([], solo.hear("n2", append(1, EntryId(1, 2), command(3, 1))))
         self.assertEqual([2], [message.match_index for _, message in solo.save()])
@@ -179,21 +190,21 @@ class PersistenceTests(TestCase):
     @pytest.mark.scenario("L6")
     def test_l6_heartbeat_is_answered_for_what_is_on_disk(self) -> None:
         """A disk that is slow does not make a node look dead: it says at once how far its disk is."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.hear("n2", append(1, EntryId(1, 1), command(2, 1)))
         [(_, answer)] = solo.hear("n2", heartbeat(1, EntryId(1, 2)))
         self.assertEqual((True, 1, 2), (answer.success, answer.match_index, answer.last_log_index))
 
     def test_new_term_is_on_disk_before_a_heartbeat_is_answered(self) -> None:
         """The answer says that this node will not follow an earlier leader any more: it must not forget that."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         self.assertEqual([], solo.hear("n2", heartbeat(2, EntryId(1, 1))))
         self.assertEqual([2], [message.term for _, message in solo.save()])
 
     @pytest.mark.scenario("L4")
     def test_l4_leader_writes_in_parallel(self) -> None:
         """The leader sends before its own disk is done (Section 10.2.1), and does not count itself until it is."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.stand("n2")
         solo.save()
         solo.hear("n2", RequestVoteResponse(2, True))
@@ -206,7 +217,7 @@ class PersistenceTests(TestCase):
     @pytest.mark.scenario("L4")
     def test_l4_commits_without_its_own_disk(self) -> None:
         """The leader may even commit an entry before it has been written to its own disk, if a majority of followers has it."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.stand("n2")
         solo.save()
         solo.hear("n2", RequestVoteResponse(2, True))
@@ -217,7 +228,7 @@ class PersistenceTests(TestCase):
     @pytest.mark.scenario("L22", "L23")
     def test_l22_a_save_does_not_confirm_replaced_entries(self) -> None:
         """The disk is done with entries that were replaced meanwhile: that says nothing about those that are there now."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.hear("n2", append(1, EntryId(1, 1), command(2, 1), command(3, 1)))
         solo.hear("n3", append(2, EntryId(1, 1), command(2, 2), command(3, 2)))
         self.assertEqual(
@@ -229,7 +240,7 @@ class PersistenceTests(TestCase):
     @pytest.mark.scenario("L22")
     def test_l22_replaced_twice_during_one_save(self) -> None:
         """The second replacement keeps part of what the first one wrote, which the save on its way knows nothing of."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.hear("n2", append(2, EntryId(1, 1), command(2, 2), command(3, 2), command(4, 2)))
         solo.hear("n3", append(3, EntryId(1, 1), command(2, 3), command(3, 3), command(4, 3)))
         solo.hear("n2", append(4, EntryId(3, 3), command(4, 4)))
@@ -241,14 +252,14 @@ class PersistenceTests(TestCase):
     @pytest.mark.scenario("L22")
     def test_l22_a_replaced_entry_is_not_persisted(self) -> None:
         """Not even the first one: the disk has another entry at its place until the next save."""
-        solo = Solo(log_of(1, 1), saves=False)
+        solo = IsolatedRaftNode(log_of(1, 1), saves=False)
         solo.hear("n2", append(2, EntryId(1, 2), command(3, 2)))
         self.assertEqual(2, solo.node.status().persisted_index)
 
     @pytest.mark.scenario("L16")
     def test_l16_a_configuration_is_in_a_configuration_entry_only(self) -> None:
         """A command that carries one would change the members unseen, and an entry without one would say nothing."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         for entry in (Entry(2, 1, EntryKind.CONFIGURATION, b""), Entry(2, 1, EntryKind.COMMAND, b"", voters("n1"))):
             self.assertIsNotNone(solo.refuses("n2", append(1, EntryId(1, 1), entry)))
         self.assertEqual(1, solo.node.last_index)
@@ -256,7 +267,7 @@ class PersistenceTests(TestCase):
     @pytest.mark.scenario("L16")
     def test_l16_answers_of_former_members_are_ignored(self) -> None:
         """They may be on their way while a member is removed, and must not stop the leader."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         for answer in (InstallSnapshotResponse(2, 1), accepted(2, 1)):
             solo.hear("n9", answer)
@@ -270,7 +281,7 @@ class PersistenceTests(TestCase):
 
         Such a response shows that the one that caused the mark was only delayed.
         """
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.hear("n2", AppendEntriesResponse(2, False, 2))
         self.assertEqual(("n2",), solo.node.wiped_peers)
@@ -282,7 +293,7 @@ class PersistenceTests(TestCase):
     @pytest.mark.scenario("D15")
     def test_d15_leader_with_a_stalled_disk_steps_down(self) -> None:
         """A leader whose save hangs for an election timeout serves nobody, though it answers heartbeats."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.saves = False
         solo.propose()
@@ -300,7 +311,7 @@ class PersistenceTests(TestCase):
     @pytest.mark.scenario("D15")
     def test_d15_leader_with_a_stalled_disk_stays_where_it_cannot_be_replaced(self) -> None:
         """One of two other voters is down, so the other cannot be elected without this node's vote, which its disk must save."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.saves = False
         solo.propose()
@@ -354,8 +365,8 @@ class LogMatchingTests(TestCase):
         leader_log = (1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
         for name, terms in figure.items():
             with self.subTest(name):
-                leader = Solo(log_of(*leader_log[1:]), HardState(7))
-                follower = Solo(log_of(*terms[1:]), HardState(7))
+                leader = IsolatedRaftNode(log_of(*leader_log[1:]), HardState(7))
+                follower = IsolatedRaftNode(log_of(*terms[1:]), HardState(7))
                 wire = of_kind(leader.lead(), AppendEntries, "n2")
                 refusals = 0
                 while wire:
@@ -382,7 +393,7 @@ class LogMatchingTests(TestCase):
 
     def test_install_snapshot_is_no_answer_here(self) -> None:
         """A snapshot of a term gone by is refused like any other stale request."""
-        solo = Solo(hard_state=HardState(5))
+        solo = IsolatedRaftNode(hard_state=HardState(5))
         [(_, answer)] = solo.hear("n2", InstallSnapshot(3, Snapshot(9, 2, FIVE)))
         self.assertEqual((5, False), (answer.term, answer.success))
 
@@ -402,7 +413,7 @@ class CompactionTests(TestCase):
 
     def test_log_begins_after_the_snapshot(self) -> None:
         """Once a server completes writing a snapshot, it may delete all log entries up through the last included index."""
-        solo = Solo(log_of(1, 1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1, 1))
         solo.hear("n2", heartbeat(1, EntryId(1, 4), commit=3))
         solo.act(lambda: solo.node.compacted(Snapshot(3, 1, THREE), 4))
         self.assertEqual((4, 3, 3), (solo.state.log.first_index, solo.node.status().snapshot_index, solo.state.log.base.index))
@@ -412,7 +423,7 @@ class CompactionTests(TestCase):
 
     def test_some_entries_are_kept(self) -> None:
         """A follower that is a little behind need not take a snapshot (Section 5.1.3)."""
-        solo = Solo(log_of(1, 1, 1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1, 1, 1))
         solo.hear("n2", heartbeat(1, EntryId(1, 5), commit=5))
         first_index = solo.node.first_index_to_keep(2, 1 << 20, 4)
         self.assertEqual(3, first_index)
@@ -422,7 +433,7 @@ class CompactionTests(TestCase):
     @pytest.mark.scenario("S15")
     def test_s15_older_snapshot_is_ignored(self) -> None:
         """One that was begun before a newer one came from the leader is not used any more."""
-        solo = Solo(log_of(1))
+        solo = IsolatedRaftNode(log_of(1))
         solo.hear("n2", heartbeat(1, EntryId(1, 2), commit=2))
         solo.hear("n3", InstallSnapshot(2, Snapshot(9, 2, THREE)))
         solo.act(lambda: solo.node.compacted(Snapshot(2, 1, THREE), 3))
@@ -430,14 +441,14 @@ class CompactionTests(TestCase):
 
     def test_a_snapshot_of_unapplied_entries_is_a_defect(self) -> None:
         """A snapshot of what is not applied yet is a programmer's error."""
-        solo = Solo(log_of(1))
+        solo = IsolatedRaftNode(log_of(1))
         with self.assertRaises(InvariantBroken):
             solo.act(lambda: solo.node.compacted(Snapshot(2, 1, THREE), 3))
 
     @pytest.mark.scenario("S2")
     def test_s2_what_is_not_on_disk_stays(self) -> None:
         """Committed by others and applied here, but still on its way to this disk: the log keeps it."""
-        solo = Solo(saves=False)
+        solo = IsolatedRaftNode(saves=False)
         solo.hear("n2", append(1, EntryId(1, 1), command(2, 1), command(3, 1), commit=3))
         self.assertEqual([1, 2, 3], [entry.index for entry in solo.committed])
         solo.act(lambda: solo.node.compacted(Snapshot(3, 1, THREE), 4))
@@ -467,9 +478,9 @@ class CompactionTests(TestCase):
         snapshot = Snapshot(5, 2, THREE)
         for base, entries in ((ORIGIN, log_of(1)), (EntryId(1, 4), (command(5, 1),)), (EntryId(2, 6), ())):
             with self.subTest(base=base), self.assertRaisesRegex(InvariantBroken, "does not fit"):
-                Solo(entries, HardState(2), snapshot, base)
+                IsolatedRaftNode(entries, HardState(2), snapshot, base)
         with self.assertRaisesRegex(InvariantBroken, "does not fit"):
-            Solo((), HardState(2), None, EntryId(1, 4))
+            IsolatedRaftNode((), HardState(2), None, EntryId(1, 4))
 
 
 class LostDiskTests(TestCase):
@@ -540,7 +551,7 @@ class LostDiskTests(TestCase):
     @pytest.mark.scenario("D19")
     def test_d19_wiped_voter_takes_nothing_in(self) -> None:
         """A voter's log is never empty, so a wiped node rejects snapshots and entries that would make it a voter again."""
-        solo = Solo(())
+        solo = IsolatedRaftNode(())
         for message in (InstallSnapshot(2, Snapshot(5, 1, THREE)), append(2, ORIGIN, *log_of(1))):
             self.assertIn("n1 is a voter, but its log is empty", str(solo.refuses("n2", message)))
             self.assertEqual(0, solo.node.last_index)
@@ -551,7 +562,7 @@ class LostDiskTests(TestCase):
     @pytest.mark.scenario("D19")
     def test_d19_wiped_learner_is_not_promoted(self) -> None:
         """It was caught up, but that was another disk."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.add_learner("n4", "n4:1"))
         solo.hear("n4", accepted(2, 3))
@@ -564,7 +575,7 @@ class LostDiskTests(TestCase):
     @pytest.mark.scenario("D19", "M7")
     def test_d19_wiped_learner_is_fed_again(self) -> None:
         """A read replica whose disk was replaced gets everything anew. Late answers of its old disk do not count."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.add_learner("n4", "n4:1"))
         solo.hear("n4", accepted(2, 3))
@@ -583,7 +594,7 @@ class LostDiskTests(TestCase):
     @pytest.mark.scenario("D19")
     def test_d19_late_answer_of_a_joiner_does_no_lasting_harm(self) -> None:
         """A response from when the node's log was empty arrives after its promotion. The next response corrects the leader."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.hear("n2", AppendEntriesResponse(2, False, 1, conflict_index=1))
         self.assertEqual("wiped", solo.node.status().followers["n2"].progress)
@@ -594,6 +605,6 @@ class LostDiskTests(TestCase):
     def test_disk_refuses_gaps(self) -> None:
         """The fake disk of these tests detects a gap in the log."""
         disk = Disk(entries=[command(1, 1)])
-        solo = Solo(log_of(1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1))
         with self.assertRaises(InvariantBroken):
             solo.act(lambda: solo.node.propose(b"{}")) if solo.node.role is Role.LEADER else disk.compact(1)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest import TestCase
 
 from hraft.study.cluster import SETTINGS
-from tests.support.raft_solo import Solo
+from tests.support.isolated_raft_node import IsolatedRaftNode
 
 
 class StepFuzzTests(TestCase):
@@ -13,4 +13,4 @@ class StepFuzzTests(TestCase):
 
     def test_settings_of_these_tests(self) -> None:
         """The fuzz is about messages: settings are those of all the other tests."""
-        self.assertEqual(SETTINGS, Solo().state.settings)
+        self.assertEqual(SETTINGS, IsolatedRaftNode().state.settings)

@@ -13,7 +13,7 @@ from hraft.raft.read_index import ReadIndexRequests
 from hraft.raft.types import AppendEntries, ReadReady, Role, Settings
 from hraft.study.cluster import voters
 from tests.raft.raft_cluster import Cluster
-from tests.support.raft_solo import Solo, accepted, heartbeat, log_of, of_kind
+from tests.support.isolated_raft_node import IsolatedRaftNode, accepted, heartbeat, log_of, of_kind
 
 FIVE = voters("n1", "n2", "n3", "n4", "n5")
 
@@ -24,7 +24,7 @@ class ReadIndexTests(TestCase):
     @pytest.mark.scenario("R1")
     def test_r1_waits_for_the_no_op(self) -> None:
         """If the leader has not yet marked an entry from its current term committed, it waits until it has done so."""
-        solo = Solo(log_of(1, 1))
+        solo = IsolatedRaftNode(log_of(1, 1))
         solo.lead()
         solo.act(lambda: solo.node.read_index(7))
         for peer in ("n2", "n3"):
@@ -38,7 +38,7 @@ class ReadIndexTests(TestCase):
     @pytest.mark.scenario("R2")
     def test_r2_needs_a_round_of_heartbeats(self) -> None:
         """The leader issues a new round of heartbeats and waits for their acknowledgements from a majority of the cluster."""
-        solo = Solo(log_of(configuration=FIVE))
+        solo = IsolatedRaftNode(log_of(configuration=FIVE))
         solo.reign()
         sent = solo.act(lambda: solo.node.read_index(7))
         self.assertEqual(["n2", "n3", "n4", "n5"], [to for to, _ in sent])
@@ -51,7 +51,7 @@ class ReadIndexTests(TestCase):
     @pytest.mark.scenario("R3", "R4")
     def test_r3_answers_to_earlier_rounds_prove_nothing(self) -> None:
         """An acknowledgement counts for the round that it belongs to: it was sent before the read was asked."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.read_index(7))
         solo.hear("n2", accepted(2, 2, read_round=1))
@@ -65,7 +65,7 @@ class ReadIndexTests(TestCase):
     @pytest.mark.scenario("R2")
     def test_r2_later_reads_share_the_next_round(self) -> None:
         """A read that comes while a round is under way waits for one that begins after it; many share it."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.read_index(1))
         for read_id in (2, 3):
@@ -79,7 +79,7 @@ class ReadIndexTests(TestCase):
     @pytest.mark.scenario("R2", "R7")
     def test_read_index_is_the_commit_index(self) -> None:
         """The leader saves its current commit index as readIndex; what commits after that need not be seen."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.read_index(1))
         solo.propose()
@@ -90,7 +90,7 @@ class ReadIndexTests(TestCase):
     @pytest.mark.scenario("M19")
     def test_learners_confirm_nothing(self) -> None:
         """Only voters can tell that there is no other leader."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.add_learner("n4", "n4:1"))
         solo.act(lambda: solo.node.read_index(1))
@@ -99,7 +99,7 @@ class ReadIndexTests(TestCase):
 
     def test_alone(self) -> None:
         """A cluster of one has nobody to ask."""
-        solo = Solo(log_of(configuration=voters("n1")))
+        solo = IsolatedRaftNode(log_of(configuration=voters("n1")))
         solo.tick()
         solo.act(lambda: solo.node.read_index(1))
         self.assertEqual([ReadReady(1, 2)], solo.reads)
@@ -108,7 +108,7 @@ class ReadIndexTests(TestCase):
     def test_r5_fails_when_the_leader_steps_down(self) -> None:
         """Neither the round under way nor those that wait are confirmed by a leader that is none any more."""
         for end in (lambda solo: solo.hear("n3", heartbeat(3)), lambda solo: solo.tick(10)):
-            solo = Solo()
+            solo = IsolatedRaftNode()
             solo.reign()
             for read_id in (1, 2):
                 solo.act(lambda read_id=read_id, solo=solo: solo.node.read_index(read_id))
@@ -118,7 +118,7 @@ class ReadIndexTests(TestCase):
     @pytest.mark.scenario("R13")
     def test_r13_removed_leader_fails_its_reads(self) -> None:
         """With its removal committed it is no leader any more."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.remove("n1"))
         solo.act(lambda: solo.node.read_index(1))
@@ -128,7 +128,7 @@ class ReadIndexTests(TestCase):
 
     def test_not_waiting_for_those_who_are_gone(self) -> None:
         """A read is confirmed when the peer whose response is missing is removed, because no further response will come."""
-        solo = Solo(log_of(configuration=voters("n1", "n2")))
+        solo = IsolatedRaftNode(log_of(configuration=voters("n1", "n2")))
         solo.reign()
         solo.act(lambda: solo.node.read_index(1))
         solo.act(lambda: solo.node.remove("n2"))
@@ -136,7 +136,7 @@ class ReadIndexTests(TestCase):
 
     def test_further_rounds_of_a_tick_ask_the_quickest_majority(self) -> None:
         """The next tick asks the others if they are needed, and its first round asks all again."""
-        solo = Solo(log_of(configuration=FIVE), settings=Settings(10, 5))
+        solo = IsolatedRaftNode(log_of(configuration=FIVE), settings=Settings(10, 5))
         solo.reign()
         solo.act(lambda: solo.node.read_index(1))
         for peer in ("n5", "n3", "n2", "n4"):
@@ -151,7 +151,7 @@ class ReadIndexTests(TestCase):
 
     def test_a_round_sends_a_new_commit_index_to_all_followers(self) -> None:
         """The read may be that of the slower follower, which waits until it has applied the read index."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.read_index(1))
         solo.propose()
@@ -161,7 +161,7 @@ class ReadIndexTests(TestCase):
 
     def test_lost_round_is_in_the_next_heartbeat(self) -> None:
         """A heartbeat is a round of its own, so an answer to it confirms the round under way, too."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.read_index(1))
         self.assertEqual({2}, {message.read_round for message in of_kind(solo.tick(3), AppendEntries)})
@@ -170,13 +170,13 @@ class ReadIndexTests(TestCase):
 
     def test_refusals_confirm_too(self) -> None:
         """A follower whose log differs still takes this node for its leader."""
-        follower = Solo()
+        follower = IsolatedRaftNode()
         [(_, answer)] = follower.hear("n2", heartbeat(2, follower.state.log.last.__class__(2, 9), read_round=4))
         self.assertEqual((False, 4), (answer.success, answer.read_round))
 
     def test_reads_are_refused_by_followers_and_above_a_limit(self) -> None:
         """Only leaders, and only so many."""
-        solo = Solo(settings=Settings(10, 3, waiting_reads_count=2))
+        solo = IsolatedRaftNode(settings=Settings(10, 3, waiting_reads_count=2))
         with self.assertRaises(NotLeader):
             solo.act(lambda: solo.node.read_index(1))
         solo.reign()
@@ -257,7 +257,7 @@ class LeaseTests(TestCase):
 
     def test_every_heartbeat_is_a_round(self) -> None:
         """So that a lease costs nothing: no message is sent for it."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         heartbeats = of_kind(solo.tick(6), AppendEntries)
         self.assertEqual([0, 0, 1, 1, 2, 2], [message.read_round for message in heartbeats], "first the commit is announced")
@@ -268,7 +268,7 @@ class LeaseTests(TestCase):
     @pytest.mark.scenario("M19")
     def test_a_majority_of_voters_counts(self) -> None:
         """Of five voters two others must have answered; a learner's answer keeps nobody from being elected."""
-        solo = Solo(log_of(configuration=voters("n1", "n2", "n3", "n4", "n5")))
+        solo = IsolatedRaftNode(log_of(configuration=voters("n1", "n2", "n3", "n4", "n5")))
         solo.reign()
         learners = [f"n{number}" for number in range(6, 11)]
         for learner in learners:
@@ -284,14 +284,14 @@ class LeaseTests(TestCase):
 
     def test_alone(self) -> None:
         """Its own answer is a majority."""
-        solo = Solo(log_of(configuration=voters("n1")))
+        solo = IsolatedRaftNode(log_of(configuration=voters("n1")))
         solo.tick(4)
         self.assertEqual((1, 1, True), (solo.node.read_round, solo.node.confirmed_round, solo.node.may_hold_lease))
 
     @pytest.mark.scenario("R1")
     def test_not_before_the_no_op_is_committed(self) -> None:
         """Until then this leader does not know what was acknowledged before it."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.lead()
         self.assertFalse(solo.node.may_hold_lease)
         solo.all_accept()
@@ -300,7 +300,7 @@ class LeaseTests(TestCase):
     @pytest.mark.scenario("R11", "T1")
     def test_never_again_after_a_transfer(self) -> None:
         """TimeoutNow may arrive long after the transfer was given up, and is stronger than stickiness."""
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.act(lambda: solo.node.transfer("n2"))
         self.assertFalse(solo.node.may_hold_lease)
@@ -312,13 +312,13 @@ class LeaseTests(TestCase):
 
     def test_not_while_it_is_being_removed(self) -> None:
         """The leader holds no lease then, because the only remaining voter can elect itself at once."""
-        solo = Solo(log_of(configuration=voters("n1", "n2")))
+        solo = IsolatedRaftNode(log_of(configuration=voters("n1", "n2")))
         solo.reign()
         solo.act(lambda: solo.node.remove("n1"))
         self.assertEqual((Role.LEADER, False), (solo.node.role, solo.node.may_hold_lease))
 
     def test_no_lease_after_stepping_down(self) -> None:
-        solo = Solo()
+        solo = IsolatedRaftNode()
         solo.reign()
         solo.tick(3)
         solo.hear("n3", accepted(2, 2, read_round=1))

@@ -9,7 +9,7 @@ from tests.support.requirements import require
 
 require("pydantic_settings", find_spec("pydantic_settings"), 'pip install -e ".[integration]"')
 
-from tests.support.drawn_settings import files, judge, judge_overrides, overridden_documents  # noqa: E402
+from tests.support.drawn_settings import check_overrides, files, judge, overridden_documents  # noqa: E402
 
 
 @pytest.mark.timeout(1500)
@@ -28,4 +28,4 @@ def test_a_file_gives_the_same_instance_or_a_message(number):
 @settings(max_examples=2000)
 @given(overridden_documents())
 def test_a_key_overrides_one_value_of_a_json_key_at_any_depth(example):
-    judge_overrides(*example)
+    check_overrides(*example)

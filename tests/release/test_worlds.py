@@ -5,8 +5,8 @@ from unittest import TestCase
 import pytest
 
 from hraft.simulation.__main__ import run
-from hraft.simulation.checks.marks import NAMES
-from hraft.simulation.machine.shape import Selection
+from hraft.simulation.checks.coverage_points import NAMES
+from hraft.simulation.machine.world_config import Selection
 
 
 # A few minutes of CPU time, which take longer on a busy machine.

@@ -31,11 +31,11 @@ from hraft.net.sockets import http_hint
 from hraft.server.join_client import (
     FIRST_PAUSE_SECONDS,
     LONGEST_PAUSE_SECONDS,
-    SECONDS_BETWEEN_WORDS,
+    PROGRESS_LOG_SECONDS,
     Ask,
-    Found,
     JoinClient,
     JoinResponse,
+    ReportedMembers,
     ask_over_http,
 )
 from hraft.web.admin.cluster import ClusterClaim
@@ -172,7 +172,7 @@ class JoinClientTests(SynchronousTestCase):
         self.assertIn("n0:11000: Connection was refused", self.words[0])
         self.assertIn("n1:11000: Connection was refused", self.words[0])
         self.clock.pump([0.5] * 120)
-        self.assertIn(len(self.words), range(5, 2 + int(60 / SECONDS_BETWEEN_WORDS)))
+        self.assertIn(len(self.words), range(5, 2 + int(60 / PROGRESS_LOG_SECONDS)))
         found.addErrback(lambda _: None)
         found.cancel()
         self.assertEqual([], self.clock.getDelayedCalls())
@@ -292,7 +292,7 @@ def _status(cluster_id: str, node_id: str, address: str, **voters: str) -> JoinR
     return JoinResponse(200, {"cluster_id": cluster_id, "me": {"id": node_id, "address": address}, "voters": known})
 
 
-def _found(*answers: JoinResponse | Exception) -> Found:
+def _found(*answers: JoinResponse | Exception) -> ReportedMembers:
     """What node9 of cluster "ours" finds when its targets answer this."""
     said = dict(zip([Address(f"n{number}", 11000) for number in range(len(answers))], answers, strict=True))
 
@@ -300,7 +300,7 @@ def _found(*answers: JoinResponse | Exception) -> Found:
         answer = said[target]  # type: ignore[index]
         return fail(answer) if isinstance(answer, Exception) else succeed(answer)
 
-    found: list[Found] = []
+    found: list[ReportedMembers] = []
     finding = JoinClient(Clock(), ask, tuple(said), "node9", "n9:12000").find_members("ours")
     Deferred.fromCoroutine(finding).addCallback(found.append)
     return found[0]

@@ -11,7 +11,7 @@ from twisted.logger import capturedLogs, formatEvent
 from hraft.server.memory_limit import MemoryShares, memory_limit_bytes
 from hraft.server.options import parse_options
 from hraft.server.service import HraftService
-from tests.support.held_thread import DeafReactor
+from tests.support.manual_thread import NullReactor
 from tests.support.requirements import needs_posix
 
 MIB = 1024 * 1024
@@ -65,7 +65,7 @@ def test_the_manual_has_the_quotas():
 def test_only_a_store_that_fills_the_default_quota_gets_a_value_for_the_option(monkeypatch, tmp_path, options, size_mib, advice):
     """The value leaves the store below the 80 % from which alerts fire."""
     monkeypatch.setattr("hraft.server.service.memory_limit_bytes", lambda: 1024 * MIB)
-    service = HraftService(DeafReactor(), parse_options([*options, str(tmp_path / "data")]))
+    service = HraftService(NullReactor(), parse_options([*options, str(tmp_path / "data")]))
     with capturedLogs() as events:
         service._quota().when_replayed(size_mib * MIB)
     assert advice == [int(value) for event in events for value in re.findall(r"--quota-mib (\d+)", formatEvent(event))]

@@ -30,7 +30,7 @@ from hraft.server.options import Options, parse_options
 from hraft.server.security import ACCESS_CHECK_SECONDS, Access
 from hraft.web.guard import Hosts
 from hraft.web.permissions import READER
-from tests.support.held_thread import DeafReactor
+from tests.support.manual_thread import NullReactor
 from tests.support.requirements import needs_posix
 
 ADA = User("ada", "write", tokens=(hash_token("ada"),))
@@ -39,7 +39,7 @@ ADA = User("ada", "write", tokens=(hash_token("ada"),))
 def access_of(*words: str) -> Access:
     options = Options()
     options.parseOptions([*words, "--inmem"])
-    return Access(DeafReactor(), options.settings)
+    return Access(NullReactor(), options.settings)
 
 
 def warnings_of(*words: str) -> list[str]:
@@ -287,7 +287,7 @@ def test_o9_own_addresses_are_allowed_hosts() -> None:
 def test_every_host_in_the_options_is_allowed():
     """Nodes reach each other by the names at --join, whatever they advertise."""
     options = ["--advertise", "n0.peers.prod.svc", "--raddr-adv", "raft.example:1", "--join", "n0.peers:11000", "d"]
-    hosts = Hosts(Access(DeafReactor(), parse_options(options))._own_names())
+    hosts = Hosts(Access(NullReactor(), parse_options(options))._own_names())
     for name in (b"n0.peers.prod.svc", b"raft.example", b"n0.peers:11000"):
         hosts.check(Request(b"GET", b"/", b"", b"", (), name))
     with pytest.raises(Problem, match="not allowed"):

@@ -15,7 +15,7 @@ from twisted.logger import formatEvent, globalLogPublisher
 from twisted.python import usage
 
 from hraft.cli.security import certs
-from hraft.cli.security.certs import Made
+from hraft.cli.security.certs import CreatedFiles
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import CertificateFiles
 from hraft.net.tls_connection import Secured, SecuredEndpoint
@@ -26,11 +26,11 @@ from tests.support.options import parse
 from tests.support.requirements import needs_posix
 
 
-def http(made: Made) -> tuple[str, ...]:
+def http(made: CreatedFiles) -> tuple[str, ...]:
     return "--cert", made.certificate, "--key", made.key
 
 
-def raft(made: Made) -> tuple[str, ...]:
+def raft(made: CreatedFiles) -> tuple[str, ...]:
     return *http(made), "--cacert", certificates.ca()
 
 
@@ -94,7 +94,7 @@ class NodeTests(TestCase):
         node = self.opened(*raft(made))
         ends = [(live.name, live.expires_at) for live in node.live]
         self.assertEqual([("HTTPS", made.expires_at), ("peers", made.expires_at)], ends)
-        for factory in (node.under_http(Factory()), node.under_peers(Factory(), "localhost:11000")):
+        for factory in (node.wrap_http_factory(Factory()), node.wrap_raft_factory(Factory(), "localhost:11000")):
             self.assertIsInstance(factory, Secured)
         self.assertIsInstance(node.peer_endpoint("n2:12000"), SecuredEndpoint)
         self.assertEqual([], self.lines)
@@ -141,7 +141,7 @@ class NodeTests(TestCase):
         secret.write_text("s" * 64)
         secret.chmod(0o600)
         node = self.opened("--raddr", "n1:12000", "--haddr", "localhost:11000", "--raft-secret", str(secret))
-        self.assertIsInstance(node.under_peers(Factory(), "localhost:11000"), Secured)
+        self.assertIsInstance(node.wrap_raft_factory(Factory(), "localhost:11000"), Secured)
         self.assertIsInstance(node.peer_endpoint("n2:12000"), SecuredEndpoint)
         self.assertEqual([], self.lines)
 

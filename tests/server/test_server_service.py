@@ -19,7 +19,7 @@ from hraft.kv.results import Written
 from hraft.kv.store import KeyValueStore
 from hraft.server.service import HraftService
 from hraft.storage.files import LocalFileSystem
-from tests.support.held_thread import DeafReactor
+from tests.support.manual_thread import NullReactor
 from tests.support.node_clusters import Outcome, set_command
 from tests.support.options import parse
 from tests.support.requirements import needs_posix
@@ -34,7 +34,7 @@ class ServiceTests(TestCase):
     @pytest.mark.scenario("M12")
     def test_removal_with_a_full_disk_is_no_failure(self) -> None:
         """The node records it when the disk has room again."""
-        reactor = DeafReactor()
+        reactor = NullReactor()
         service = HraftService(reactor, parse(self.path))
         service.running = 1
         directory = service._directory
@@ -52,7 +52,7 @@ class ServiceTests(TestCase):
     def test_the_process_ends_if_its_data_is_a_copy(self) -> None:
         """And the directory is refused from then on."""
         halted: list[str] = []
-        service = HraftService(DeafReactor(), parse(self.path), halt=halted.append)
+        service = HraftService(NullReactor(), parse(self.path), halt=halted.append)
         directory = service._directory
         assert directory is not None
         directory.open(None)
@@ -65,7 +65,7 @@ class ServiceTests(TestCase):
         """Clients of the previous cluster at this address may still run. Its ids, revisions and fencing tokens were lower."""
         found = []
         for nanoseconds in (1_800_000_000_000_000_000, 1_800_000_000_000_010_000):
-            service = HraftService(DeafReactor(), parse("--inmem"))
+            service = HraftService(NullReactor(), parse("--inmem"))
             listening = patch("hraft.server.service.listen", return_value=SimpleNamespace(stop=lambda: succeed(None)))
             with listening, patch("hraft.server.service.time_ns", return_value=nanoseconds):
                 service.startService()
@@ -76,7 +76,7 @@ class ServiceTests(TestCase):
 
     def test_unsupported_command_is_rejected_before_the_log(self) -> None:
         """In the log, it would stop every node."""
-        service = HraftService(DeafReactor(), parse("--inmem"))
+        service = HraftService(NullReactor(), parse("--inmem"))
         with patch("hraft.server.service.listen", return_value=SimpleNamespace(stop=lambda: succeed(None))):
             service.startService()
         errors: list[Any] = []
@@ -92,7 +92,7 @@ class ServiceTests(TestCase):
                 result = super().apply(index, command)
                 return {set_command("changed", ""): {1: b"x"}, set_command("plain", ""): {"a": 1}}.get(command, result)
 
-        reactor = DeafReactor()
+        reactor = NullReactor()
         service = HraftService(reactor, parse(self.path), state_machine=Store())
         service._writer.call_briefly = SimulatedThread(reactor)  # type: ignore[method-assign,assignment]
         with patch("hraft.server.service.listen", return_value=SimpleNamespace(stop=lambda: succeed(None))):
@@ -112,7 +112,7 @@ class ServiceTests(TestCase):
     def test_stop_while_joining_sends_no_more_requests(self) -> None:
         """It would create or join a cluster in a directory that another process may use by then."""
         for words in ((), ("--bootstrap-expect", "2")):
-            reactor = DeafReactor()
+            reactor = NullReactor()
             service = HraftService(reactor, parse(*words, "--join", "127.0.0.1:7,127.0.0.1:8", self.path))
             with patch("hraft.server.service.listen", return_value=SimpleNamespace(stop=lambda: succeed(None))):
                 service.startService()
@@ -128,7 +128,7 @@ def test_stop_while_checking_join_is_no_failure(tmp_path: Path) -> None:
     """A node that was in a cluster before is stopped while it asks the nodes at --join: that is no failure."""
     halted: list[str] = []
     for words in ((), ("--join", "127.0.0.1:7,127.0.0.1:8")):
-        reactor: Any = DeafReactor()
+        reactor: Any = NullReactor()
         service = HraftService(reactor, parse(*words, str(tmp_path / "data")), halt=halted.append)
         with patch("hraft.server.service.listen", return_value=SimpleNamespace(stop=lambda: succeed(None))):
             service.startService()
@@ -145,5 +145,5 @@ def test_a_node_warns_if_it_may_open_few_files(monkeypatch):
     for count, is_warned in ((1023, True), (1024, False)):
         monkeypatch.setattr("hraft.server.service.files_count", lambda _, count=count: count)
         with capturedLogs() as events:
-            HraftService(DeafReactor(), parse("--inmem"))
+            HraftService(NullReactor(), parse("--inmem"))
         assert any("ulimit -n" in event["log_format"] for event in events) == is_warned

@@ -9,11 +9,11 @@ import tempfile
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraft.server.systemd import LOOK_SECONDS, Condition, NotifySocket, Supervision, supervision
+from hraft.server.systemd import LOOK_SECONDS, NotifySocket, SupervisorStatus, SystemdNotifier, supervision
 from tests.support.requirements import needs_linux
 
-WAITING = Condition(False, True, "waits")
-STARTED = Condition(True, True, "follows")
+WAITING = SupervisorStatus(False, True, "waits")
+STARTED = SupervisorStatus(True, True, "follows")
 
 
 class Letters:
@@ -36,8 +36,8 @@ class NotificationTests(SynchronousTestCase):
         """A node that waits for the others."""
         self.clock, self.letters, self.condition = Clock(), Letters(), WAITING
 
-    def begin(self, watchdog_seconds: float | None = None) -> Supervision:
-        supervised = Supervision(self.clock, self.letters, lambda: self.condition, watchdog_seconds)
+    def begin(self, watchdog_seconds: float | None = None) -> SystemdNotifier:
+        supervised = SystemdNotifier(self.clock, self.letters, lambda: self.condition, watchdog_seconds)
         supervised.startService()
         self.addCleanup(lambda: supervised.running and supervised.stopService())
         return supervised
@@ -57,7 +57,7 @@ class NotificationTests(SynchronousTestCase):
         """`systemctl status` shows the last one."""
         self.condition = STARTED
         self.begin()
-        self.condition = Condition(True, True, "leads")
+        self.condition = SupervisorStatus(True, True, "leads")
         self.clock.pump([LOOK_SECONDS] * 3)
         self.assertEqual(["READY=1\nSTATUS=follows", "STATUS=leads"], self.letters.read)
 
@@ -78,7 +78,7 @@ class NotificationTests(SynchronousTestCase):
 
     def test_failed_node_does_not_notify_the_watchdog(self) -> None:
         """Otherwise systemd would never restart a process whose reactor runs but whose node has failed."""
-        self.condition = Condition(True, False, "broken")
+        self.condition = SupervisorStatus(True, False, "broken")
         self.begin(watchdog_seconds=10)
         self.clock.pump([LOOK_SECONDS] * 40)
         self.assertNotIn("WATCHDOG=1", self.letters.read)

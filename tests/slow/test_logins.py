@@ -24,7 +24,7 @@ from hraft.auth.logins import (
 from hraft.auth.users import hash_password, hash_token
 from hraft.errors import LoginNeeded, LoginsBusy, TooManyLogins
 from hraft.kv.users import User
-from tests.support.held_thread import HeldThread
+from tests.support.manual_thread import ManualThread
 
 ADA = User("ada", "admin", hash_password(b"sesame:x", log_n=10), (hash_token("token-1"), hash_token("token-2")))
 BOB = User("bob", "read", tokens=(hash_token("token-3"),))
@@ -41,7 +41,7 @@ class LoginTests(SynchronousTestCase):
     """Logins at a single node."""
 
     def setUp(self) -> None:
-        self.clock, self.thread = Clock(), HeldThread()
+        self.clock, self.thread = Clock(), ManualThread()
         self.logins = Logins({"ada": ADA, "bob": BOB}, self.thread, self.clock.seconds)
         self.told: list[LogEvent] = []
         globalLogPublisher.addObserver(self.told.append)

@@ -15,9 +15,9 @@ from twisted.internet import tcp
 
 from hraft import operating_system
 from hraft.client.drivers import blocking
-from hraft.net.sockets import enable_options, lose_after
+from hraft.net.sockets import enable_options, set_dead_peer_timeout
 from hraft.operating_system.files import fsync
-from hraft.operating_system.processes import allow_files
+from hraft.operating_system.processes import raise_open_files_limit
 
 
 @pytest.mark.parametrize(("code", "expected"), [(0, []), (errno.ENOTSUP, ["plain"]), (errno.EIO, ["error"])])
@@ -44,7 +44,7 @@ def test_macos_refuses_options_for_a_connection_that_was_reset():
     transport = Mock(spec=tcp.Server, connected=True)
     transport.setTcpNoDelay.side_effect = transport.getHandle().setsockopt.side_effect = OSError(errno.EINVAL, "reset")
     enable_options(transport, "setTcpNoDelay")
-    lose_after(transport, 10)
+    set_dead_peer_timeout(transport, 10)
     assert transport.setTcpNoDelay.called and transport.getHandle().setsockopt.called
 
 
@@ -57,7 +57,7 @@ def test_macos_allows_fewer_files_than_its_hard_limit(monkeypatch):
     limits = [256, resource.RLIM_INFINITY]
     monkeypatch.setattr(resource, "getrlimit", lambda kind: limits)
     monkeypatch.setattr(resource, "setrlimit", set_limits)
-    allow_files(65_536)
+    raise_open_files_limit(65_536)
     assert limits[0] == 8192
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from hraft.cooperative_scheduler import run_to_completion
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.commands import (
     AdvanceTime,
@@ -38,7 +39,6 @@ from hraft.kv.commands import (
 from hraft.kv.results import NotDone, Result, Transacted
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
-from hraft.long_work import at_once
 from hraft.simulation.checks.store_check import check_invariants, check_restored
 from hraft.simulation.nodes.random_commands import KEYS, RandomCommands
 
@@ -302,7 +302,7 @@ class StoreModel:
         """A read at an earlier revision returns the keys as they were."""
         rows: dict[bytes, Row | None] = {key: row for event_revision, key, row, _ in self.told if event_revision <= revision}
         expected = {key: row for key, row in rows.items() if row is not None and is_within(key, start, end)}
-        found = {key: self.row(record) for key, record in at_once(self.store.range_at(revision, start, end))[0]}
+        found = {key: self.row(record) for key, record in run_to_completion(self.store.range_at(revision, start, end))[0]}
         assert sorted(expected.items()) == list(found.items())
 
     def users_and_sessions_are_equal(self) -> None:

@@ -20,7 +20,7 @@ from hraft import LeaderElection, Lease, Lock, Mirror, Put
 from hraft.client.client import Client
 from hraft.client.drivers.twisted import TwistedDriver
 from tests.support.fake_cluster import RequestBody
-from tests.support.web_doubles import URL, Served
+from tests.support.web_doubles import URL, SiteHarness
 
 #: The leader writes these by itself.
 NOT_COUNTED = (b'{"op":"time"', b'{"op":"lease_expire"')
@@ -151,7 +151,7 @@ class Node:
     """One node that applies each write at once. No time passes."""
 
     def __init__(self):
-        self.served = Served()
+        self.served = SiteHarness()
         self.served.node.is_fresh = self.served.node.changes_members = True
         self.agent = RequestTraversalAgent(Resource())
         self.agent._serverFactory = self.served.site

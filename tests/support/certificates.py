@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from OpenSSL import SSL
 
 from hraft.cli.security import certs
-from hraft.cli.security.certs import Made
+from hraft.cli.security.certs import CreatedFiles
 from hraft.net.certificates import CertificateAndKey, CertificateFiles, load
 from hraft.net.tls import client_context, server_context
 
@@ -47,7 +47,7 @@ def _ca(name: str) -> str:
 
 
 @cache
-def node(*hosts: str, by: str = "ca", age_days: int = 0, days: int = 365, name: str = "") -> Made:
+def node(*hosts: str, by: str = "ca", age_days: int = 0, days: int = 365, name: str = "") -> CreatedFiles:
     """Create a certificate of a node for these hosts."""
     ca(by)
     with _days_ago(age_days):
@@ -55,13 +55,13 @@ def node(*hosts: str, by: str = "ca", age_days: int = 0, days: int = 365, name: 
 
 
 @cache
-def server_only(host: str) -> Made:
+def server_only(host: str) -> CreatedFiles:
     """Create a certificate as public authorities do: it is not valid for clients."""
     return certs._sign(str(Path(ca()).parent), f"server{_number()}", [x509.DNSName(host)], (certs.SERVER,), 365)
 
 
 @cache
-def client(by: str = "ca", age_days: int = 0, days: int = 365) -> Made:
+def client(by: str = "ca", age_days: int = 0, days: int = 365) -> CreatedFiles:
     """Create a certificate of a client."""
     ca(by)
     with _days_ago(age_days):
@@ -69,7 +69,7 @@ def client(by: str = "ca", age_days: int = 0, days: int = 365) -> Made:
 
 
 @cache
-def authority(name: str, days: int, by: Made | None = None, renewed: Made | None = None) -> Made:
+def authority(name: str, days: int, by: CreatedFiles | None = None, renewed: CreatedFiles | None = None) -> CreatedFiles:
     """Create a root that may have intermediates, or an intermediate, in a directory for `hraft certs`. It ends in `days`.
 
     It has the key of `renewed`, if that is given.
@@ -85,7 +85,7 @@ def authority(name: str, days: int, by: Made | None = None, renewed: Made | None
     return certs._written(directory, "ca", [builder.sign(key if by is None else _key_of(by), hashes.SHA256())], key)
 
 
-def _key_of(made: Made) -> ec.EllipticCurvePrivateKey:
+def _key_of(made: CreatedFiles) -> ec.EllipticCurvePrivateKey:
     return serialization.load_pem_private_key(Path(made.key).read_bytes(), None)
 
 
@@ -94,13 +94,13 @@ def tomorrow() -> float:
     return (node("localhost").expires_at - timedelta(days=364)).timestamp()
 
 
-def expired(*hosts: str) -> Made:
+def expired(*hosts: str) -> CreatedFiles:
     """Create an expired certificate of a node."""
     return node(*hosts, age_days=400, days=1)
 
 
 @cache
-def weak(*hosts: str) -> Made:
+def weak(*hosts: str) -> CreatedFiles:
     """Create a certificate of a node with a key that OpenSSL rejects as too short."""
     with (
         mock.patch.object(certs.ec, "SECP256R1", ec.SECP192R1),
@@ -109,21 +109,21 @@ def weak(*hosts: str) -> Made:
         return node(*hosts, name="weak")
 
 
-def credentials(made: Made | None = None, authorities: str | None = None) -> CertificateAndKey:
+def credentials(made: CreatedFiles | None = None, authorities: str | None = None) -> CertificateAndKey:
     """Load certificate files without checking whether they are valid today."""
     files = CertificateFiles(made and made.certificate, made and made.key, authorities)
     return load(files, (), 0 if made is None else made.expires_at.timestamp() - 60)
 
 
 @cache
-def server(made: Made, authorities: str | None = None) -> Callable[[], SSL.Context]:
+def server(made: CreatedFiles, authorities: str | None = None) -> Callable[[], SSL.Context]:
     """Return the TLS context of a server with these files."""
     context = server_context(credentials(made, authorities), (b"http/1.1",))
     return lambda: context
 
 
 @cache
-def dialler(authorities: str | None = None, made: Made | None = None) -> Callable[[], SSL.Context]:
+def dialler(authorities: str | None = None, made: CreatedFiles | None = None) -> Callable[[], SSL.Context]:
     """Return the TLS context of a client that trusts these authorities and uses this certificate."""
     context = client_context(credentials(made, authorities or ca()))
     return lambda: context

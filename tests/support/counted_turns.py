@@ -10,12 +10,12 @@ from typing import Any
 
 import hraft
 from tests.support.paused_collector import paused_collector
-from tests.support.watch_doubles import TurningClock
+from tests.support.watch_doubles import SteppingClock
 
 _HRAFT = str(Path(hraft.__file__).parent)
 
 
-class CallClock(TurningClock):
+class CallClock(SteppingClock):
     """Time only passes within `turns`: `call_seconds` for each call."""
 
     call_seconds = 0.00002

@@ -8,7 +8,7 @@ from collections.abc import Callable
 _LARGE_BYTES = 10_000
 
 
-def kept_by_cycles(scenario: Callable[[], object]) -> set[str]:
+def cyclic_garbage(scenario: Callable[[], object]) -> set[str]:
     """Run the scenario without garbage collections. Return the types of all objects that it left behind, and "large data"."""
     gc.freeze()  # Earlier garbage, too.
     gc.disable()

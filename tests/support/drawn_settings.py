@@ -469,7 +469,7 @@ def overridden_documents(draw):
     return layers, draw(st.permutations(keys))
 
 
-def judge_overrides(layers, keys):
+def check_overrides(layers, keys):
     model = layers.annotation
     expected = shown(from_file(model, "json", json.dumps(layers.merged)))
     with MirroredStore() as store:

@@ -33,7 +33,7 @@ from hraft.kv.records import Record
 from hraft.kv.store import KeyValueStore
 from hraft.limits import DEFAULTS, StoreLimits
 from tests.support.ordered_clock import OrderedClock
-from tests.support.web_doubles import FakeApplied, FakeLeaseTimes, FakeNode, Served
+from tests.support.web_doubles import FakeApplied, FakeLeaseTimes, FakeNode, SiteHarness
 
 #: The limits of lists that ask for none. They are small, so that a few items need several pages.
 PAGE_LIMITS = {"/v1/kv": 3, "/v1/leases": 2}
@@ -83,7 +83,7 @@ class RequestBody:
         pass
 
 
-class Pausable(StringTransport):
+class PausableTransport(StringTransport):
     """A transport that records whether it is paused."""
 
     is_paused = False
@@ -115,7 +115,7 @@ class Response:
         if self.stream is not None:
             self.stream.begin(protocol)
             return
-        protocol.makeConnection(Pausable())
+        protocol.makeConnection(PausableTransport())
         protocol.dataReceived(self.body)
         protocol.connectionLost(Failure(ResponseDone()))
 
@@ -130,7 +130,7 @@ class Stream:
     end: bytes | None
     since: int
     wants_previous: bool
-    transport: Pausable = field(default_factory=Pausable)
+    transport: PausableTransport = field(default_factory=PausableTransport)
     protocol: Any = None
 
     def begin(self, protocol: Any) -> None:
@@ -369,10 +369,10 @@ class FakeCluster:
     # --- the real routes -------------------------------------------------------------------------
 
     @cached_property
-    def _served(self) -> Served:
+    def _served(self) -> SiteHarness:
         node = FakeNode(is_fresh=True, known_age_seconds=1.4995)  # Rounded up, that is 1500 ms.
         node.propose = node.submit = self._commit
-        served = Served(node=node)
+        served = SiteHarness(node=node)
         served.lease_clock.times, served.lease_clock.keep_alive = self._lease_times, self._keep_alive
         return served
 

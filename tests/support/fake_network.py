@@ -208,7 +208,7 @@ class PeersTestCase(SynchronousTestCase):
         return lines
 
 
-class Stranger(Protocol):
+class RawPeer(Protocol):
     """A raw connection to the Raft port, over which a test can send any bytes."""
 
     def __init__(self) -> None:
@@ -230,11 +230,11 @@ class Stranger(Protocol):
         return list(BoxParser(1 << 30).feed(self.received))
 
 
-def stranger_at(network: Network, node: Node, host: str = "10.6.6.6") -> tuple[Stranger, Connection]:
+def connect_raw_peer(network: Network, node: Node, host: str = "10.6.6.6") -> tuple[RawPeer, Connection]:
     """Open a raw connection to a node, without sending a hello."""
     server = node.transport.factory.buildProtocol(Host(host))
     assert server is not None
-    stranger = Stranger()
+    stranger = RawPeer()
     connection = Connection(stranger, server, network.clock)
     network.connections.append(connection)
     return stranger, connection

@@ -16,7 +16,7 @@ from hraft.etcd.protobuf import encode, framed
 from hraft.etcd.service import EtcdService
 from hraft.web.guard import Guard, Hosts
 from tests.support.users_doubles import EVERYBODY, USERS, at_once
-from tests.support.web_doubles import Client, FakeLeaseClock, FakeNode, Served, post
+from tests.support.web_doubles import Client, FakeLeaseClock, FakeNode, SiteHarness, post
 
 
 class FullNode:
@@ -28,7 +28,7 @@ class FullNode:
         self.logins = Logins(USERS, at_once, self.clock.seconds) if has_logins else None
         leases: Any = FakeLeaseClock(self.node, clock=self.clock)
         etcd = EtcdService(self.node, leases, self.logins)
-        self.served = Served(
+        self.served = SiteHarness(
             node=self.node,
             clock=self.clock,
             connections_count=connections_count,

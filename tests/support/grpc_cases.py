@@ -16,7 +16,7 @@ from hraft.etcd.protobuf import decode, encode, framed
 from hraft.etcd.service import EtcdService
 from hraft.web.guard import Guard, Hosts
 from tests.support.site_cases import SiteTestCase
-from tests.support.web_doubles import FakeLeaseClock, FakeNode, Served
+from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness
 
 T = TypeVar("T", bound=Struct)
 
@@ -30,7 +30,7 @@ class GrpcTestCase(SiteTestCase):
         self.node: Any = FakeNode(is_fresh=True)
         service = EtcdService(self.node, FakeLeaseClock(self.node), self.logins)  # type: ignore[arg-type]
         guard = None if self.logins is None else Guard(Hosts(has_users=True), self.logins)
-        self.served = Served(node=self.node, guard=guard, http2=lambda api, hub: GrpcServer(api, service, hub))
+        self.served = SiteHarness(node=self.node, guard=guard, http2=lambda api, hub: GrpcServer(api, service, hub))
         self.clock = self.served.clock
         self.client = self.served.connect()
         self.h2 = H2Connection(H2Configuration(client_side=True, header_encoding="utf-8"))

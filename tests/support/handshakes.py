@@ -30,7 +30,7 @@ def _has_ipv6() -> bool:
 needs_ipv6 = needs("ipv6", _has_ipv6(), "enable IPv6 on the loopback interface")
 
 
-class Secured:
+class SecureCluster:
     """Starts nodes at which one admin can log in with a password or a token."""
 
     def __init__(self, cluster: ProcessCluster) -> None:
@@ -73,7 +73,7 @@ def started(node: Node) -> Node:
 def secured(tmp_path_factory, fork_server):
     """The nodes that the tests of a module share."""
     cluster = ProcessCluster(tmp_path_factory.mktemp("handshakes"), fork_server=fork_server)
-    yield Secured(cluster)
+    yield SecureCluster(cluster)
     cluster.close()
 
 

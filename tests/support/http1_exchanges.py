@@ -8,7 +8,7 @@ import re
 from hraft import limits
 from hraft.http.http1 import REFUSED_LINGER_SECONDS
 from hraft.kv.commands import Set
-from tests.support.web_doubles import Client, Served, get, post
+from tests.support.web_doubles import Client, SiteHarness, get, post
 
 FOO = post(b'{"foo":"bar"}')
 CHUNKED = b'POST /key HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n5\r\n{"a":\r\n4\r\n"b"}\r\n0\r\n\r\n'
@@ -226,7 +226,7 @@ class Exchange:
     """One connection to a node of its own: what it has answered so far, and what became of it."""
 
     def __init__(self) -> None:
-        self.served = Served()
+        self.served = SiteHarness()
         self.served.node.put(Set(b"foo", b"b<r"))
         self.client: Client = self.served.connect()
         self.answers = b""

@@ -41,7 +41,7 @@ class TimeLimit(RuntimeError):
     """Like that of Celery, it is an ordinary exception, which a careless `except` would take."""
 
 
-class Surroundings:
+class InterruptionEnvironment:
     """The node, the network, and a rival for the lock. None of this uses the client."""
 
     def __init__(self, cluster, monkeypatch):
@@ -238,7 +238,7 @@ def _run_blocking(program, recipe, event, number):
     return len(lines)
 
 
-def judge_lines(surroundings, recipe, event, stride=1):
+def check_interruptions_at_lines(surroundings, recipe, event, stride=1):
     """Try each line, or a sample, and return the number of runs. The runs share their objects, until the client is closed.
 
     The recipe `write` has a new client in each run, for the lines that open a connection and a session. What happens outside
@@ -392,7 +392,7 @@ async def _run_asynchronous(surroundings, recipe, event, number, loop):
     return bool(happening)
 
 
-async def judge_waits(surroundings, recipe, event, loop):
+async def check_interruptions_at_waits(surroundings, recipe, event, loop):
     """Try each wait, and return their number. `loop` has `client`, `start`, `sleep` and `cancelled` of asyncio or of Twisted."""
     for number in count(1):
         if not await _run_asynchronous(surroundings, recipe, event, number, loop):

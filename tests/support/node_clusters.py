@@ -15,7 +15,7 @@ from hraft.kv.results import decode_result, encode_result
 from hraft.kv.store import KeyValueStore
 from hraft.node import NodeService
 from hraft.node.environment import Environment
-from hraft.node.interface import Precautions, SnapshotPolicy, Timing
+from hraft.node.interface import BackgroundChecks, SnapshotPolicy, Timing
 from hraft.peers.interface import ChunkEnvelope, PeerIdentity
 from hraft.raft.types import Envelope, Role
 from hraft.simulation.machine.network import Faults, Network, SimulatedTransport
@@ -92,7 +92,7 @@ class Member:
 
     def start(self, **options: Any) -> NodeService:
         clock = self.cluster.clock
-        quota = {**self.options, **options}.get("precautions", Precautions()).quota
+        quota = {**self.options, **options}.get("precautions", BackgroundChecks()).quota
         told = {"feature_level": self.feature_level, "quota_bytes": quota and quota.limit_bytes}
         identity = PeerIdentity(CLUSTER_ID, self.node_id, f"{self.node_id}:11000", **told)
         self.transport = self.cluster.network.transport(identity, self.address)

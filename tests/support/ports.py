@@ -14,7 +14,7 @@ from pathlib import Path
 
 from hraft.operating_system import IS_POSIX
 from hraft.operating_system.files import lock_for_process, user_id
-from hraft.operating_system.network import allow_restart
+from hraft.operating_system.network import allow_address_reuse
 
 #: Below the range of ports for outgoing connections.
 PORTS = range(20_000, 30_000)
@@ -24,10 +24,10 @@ _claimed: set[int] = set()
 
 def free_ports(count: int) -> list[int]:
     """Return this number of free ports."""
-    return [free_row(1) for _ in range(count)]
+    return [free_port_block(1) for _ in range(count)]
 
 
-def free_row(count: int) -> int:
+def free_port_block(count: int) -> int:
     """Return the first of a block of ports; it is a multiple of their number."""
     while True:
         first = random.SystemRandom().randrange(PORTS.start, PORTS.stop - count) // count * count
@@ -62,7 +62,7 @@ def _is_free(port: int) -> bool:
     try:
         for family, host in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET, "0.0.0.0"), (socket.AF_INET6, "::")):
             with socket.socket(family) as probe:
-                allow_restart(probe)
+                allow_address_reuse(probe)
                 probe.bind((host, port))
     except OSError:
         return False

@@ -9,22 +9,24 @@ from hraft.raft.types import (
     Snapshot,
 )
 from hraft.study.cluster import voters
-from tests.support.raft_solo import Solo, command, log_of
+from tests.support.isolated_raft_node import IsolatedRaftNode, command, log_of
 
 BEGINNINGS = ("new", "follower", "learner", "behind a snapshot", "candidate", "leader", "alone", "leader of many")
 
 
-def begin(how: str) -> Solo:
+def begin(how: str) -> IsolatedRaftNode:
     """A node in one of the situations that messages come in."""
     if how == "new":
-        return Solo(())
+        return IsolatedRaftNode(())
     if how == "behind a snapshot":
-        return Solo((command(4, 1), command(5, 2)), HardState(3, "n2"), Snapshot(4, 1, voters("n1", "n2", "n3")), EntryId(1, 3))
+        return IsolatedRaftNode(
+            (command(4, 1), command(5, 2)), HardState(3, "n2"), Snapshot(4, 1, voters("n1", "n2", "n3")), EntryId(1, 3)
+        )
     if how == "learner":
-        return Solo(log_of(1, configuration=voters("n2", "n3").with_learner("n1", "n1:1")))
+        return IsolatedRaftNode(log_of(1, configuration=voters("n2", "n3").with_learner("n1", "n1:1")))
     if how == "alone":
-        return Solo(log_of(1, configuration=voters("n1")))
-    solo = Solo(log_of(1, 1, 2))
+        return IsolatedRaftNode(log_of(1, configuration=voters("n1")))
+    solo = IsolatedRaftNode(log_of(1, 1, 2))
     if how == "candidate":
         solo.stand()
     elif how.startswith("leader"):
@@ -34,7 +36,7 @@ def begin(how: str) -> Solo:
     return solo
 
 
-def act(solo: Solo, verb: str) -> None:
+def act(solo: IsolatedRaftNode, verb: str) -> None:
     """What the node's own service may ask, at any time."""
     node = solo.node
     try:

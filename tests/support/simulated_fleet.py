@@ -13,10 +13,10 @@ from hraft.feature_level import FEATURE_LEVEL
 from hraft.limits import StoreLimits
 from hraft.node.interface import SnapshotPolicy, Timing
 from hraft.simulation.hosting.client_driver import SimulatedClient, SimulatedDriver
-from hraft.simulation.hosting.connections import Fate, Routes, Servers
+from hraft.simulation.hosting.connections import PacketOutcome, Routes, Servers
 from hraft.simulation.hosting.event_loop import EventLoop
-from hraft.simulation.machine.shape import draw_shape
 from hraft.simulation.machine.world import World
+from hraft.simulation.machine.world_config import draw_shape
 
 PROGRAMS_COUNT = 60
 #: The fleet sends about 20 requests a second, which is a sixth of what a single node can serve.
@@ -37,7 +37,7 @@ class _Routes(Routes):
 
     def fate(self, connection, is_response):
         self.used[connection] = None
-        return Fate.ARRIVE
+        return PacketOutcome.ARRIVE
 
 
 class _Driver(SimulatedDriver):

@@ -7,14 +7,14 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.support.web_doubles import Client, Served
+from tests.support.web_doubles import Client, SiteHarness
 
 
 class SiteTestCase(SynchronousTestCase):
     """A site over a node that answers at once."""
 
     def setUp(self) -> None:
-        self.served = Served(connections_count=3)
+        self.served = SiteHarness(connections_count=3)
         self.node = self.served.node
         self.clock = self.served.clock
         self.client = self.served.connect()

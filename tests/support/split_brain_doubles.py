@@ -32,7 +32,7 @@ def alarm(kind: str, name: str, detail: str) -> dict[str, Any]:
 
 
 @dataclass
-class DoubleNode:
+class StubNode:
     """What a node returns. Releases before 0.6 have no `claim`."""
 
     status: dict[str, Any]
@@ -46,7 +46,7 @@ class DoubleNode:
 class Machines:
     """A client of the nodes that were added. `with_credentials` has the URLs to which it has sent credentials."""
 
-    nodes: dict[str, DoubleNode] = field(default_factory=dict)
+    nodes: dict[str, StubNode] = field(default_factory=dict)
     with_credentials: set[str] = field(default_factory=set)
 
     def __post_init__(self) -> None:
@@ -62,7 +62,7 @@ class Machines:
         has_leader: bool = True,
         is_paused: bool = False,
         revision: int | None = None,
-    ) -> list[DoubleNode]:
+    ) -> list[StubNode]:
         """Add the running nodes of a cluster. Names are separated by spaces. They see another cluster at the nodes in `sees`."""
         names = running.split()
         leader = names[0] if has_leader else None
@@ -92,10 +92,10 @@ class Machines:
                 "has_majority": has_leader,
                 "other_addresses": [address_of(other) for other in sees.split()],
             }
-            self.nodes[address_of(name)] = DoubleNode(document, view, claim)
+            self.nodes[address_of(name)] = StubNode(document, view, claim)
         return [self.nodes[address_of(name)] for name in names]
 
-    def use_tls(self, *nodes: DoubleNode) -> None:
+    def use_tls(self, *nodes: StubNode) -> None:
         """Let these nodes advertise HTTPS."""
         for node in nodes:
             node.status["http_address"] = f"https://{node.status['http_address']}"

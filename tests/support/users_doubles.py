@@ -16,7 +16,7 @@ from hraft.kv.store import KeyValueStore
 from hraft.kv.users import Rule, User
 from hraft.server.security import ClusterUsers
 from hraft.web.guard import Guard, Hosts
-from tests.support.web_doubles import Client, Reply, Served
+from tests.support.web_doubles import Client, Reply, SiteHarness
 
 #: As cheap as a hash may be.
 PASSWORD = hash_password(b"sesame:street", log_n=10)
@@ -56,7 +56,7 @@ class GuardedSite:
         self.clock = Clock()
         self.logins = Logins(USERS, options.pop("run_in_thread", at_once), self.clock.seconds)
         hosts = options.pop("hosts", Hosts(has_users=True))
-        self.served = Served(guard=Guard(hosts, self.logins), **options)
+        self.served = SiteHarness(guard=Guard(hosts, self.logins), **options)
         node = self.node = self.served.node
         node.is_fresh = True
         self.reset()

@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.support.web_doubles import Client, Served, get
+from tests.support.web_doubles import Client, SiteHarness, get
 
 
 def unchunked(data: bytes) -> tuple[bytes, bool]:
@@ -26,7 +26,7 @@ class WatchTestCase(SynchronousTestCase):
     """A site with a fake node."""
 
     def setUp(self) -> None:
-        self.served = Served()
+        self.served = SiteHarness()
         self.node = self.served.node
         self.head = b""
 

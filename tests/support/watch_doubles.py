@@ -13,7 +13,7 @@ from hraft.kv.commands import Command, Delete, Set, SetMany, encode_command
 from hraft.kv.history import Change
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
-from hraft.web.store.watch_hub import Form, Hub, Watcher, WatchFilter
+from hraft.web.store.watch_hub import Hub, StreamFormat, Watcher, WatchFilter
 
 ALL = WatchFilter(b"", b"")
 
@@ -43,9 +43,9 @@ def delete(key: str) -> Delete:
     return Delete(key.encode())
 
 
-def messages(data: bytes, form: Form = Form.EVENTS) -> list[dict[str, Any]]:
+def messages(data: bytes, form: StreamFormat = StreamFormat.EVENTS) -> list[dict[str, Any]]:
     """What was sent, message by message, with its kind as `type`; an event's id must be its revision. Whole messages only."""
-    if form is Form.LINES:
+    if form is StreamFormat.LINES:
         assert data == b"" or data.endswith(b"\n"), data[-200:]
         return [json.loads(line) for line in data.split(b"\n")[:-1]]
     assert data == b"" or data.endswith(b"\n\n"), data[-200:]
@@ -59,7 +59,7 @@ def messages(data: bytes, form: Form = Form.EVENTS) -> list[dict[str, Any]]:
     return read
 
 
-def told(data: bytes, form: Form = Form.EVENTS) -> list[tuple[int, list[str]]]:
+def told(data: bytes, form: StreamFormat = StreamFormat.EVENTS) -> list[tuple[int, list[str]]]:
     """The changes among the messages: revision, and its events in short."""
     return [
         (message["revision"], [_short(event) for event in message["events"]])
@@ -132,7 +132,7 @@ class FakeStream:
         return code
 
 
-class TurningClock(Clock):
+class SteppingClock(Clock):
     """A clock whose `turn` runs one reactor iteration: the calls that are due, but not the calls that they schedule."""
 
     def turn(self) -> None:
@@ -143,12 +143,12 @@ class TurningClock(Clock):
                 call.func(*call.args, **call.kw)
 
 
-class Watched:
+class WatchHarness:
     """A store, a hub and a clock."""
 
     def __init__(self, made: KeyValueStore | None = None, watchers_count: int = 100) -> None:
         self.store = made or store()
-        self.clock = TurningClock()
+        self.clock = SteppingClock()
         self.leaderless_seconds = 0.0
         self.hub = Hub(self.clock, lambda: self.store, watchers_count, lambda: self.leaderless_seconds)
 

@@ -34,7 +34,7 @@ from hraft.node.health import Alarms, Check
 from hraft.node.interface import Observer, ReadLevel
 from hraft.node.member_status import MemberStatus, member_statuses
 from hraft.node.pause import Pause
-from hraft.node.service import Counts
+from hraft.node.service import NodeMetrics
 from hraft.node.state_machine import Backup
 from hraft.peers.interface import ChangeOutcome, JoinOutcome, MemberChange
 from hraft.raft.types import Configuration, EntryId, FollowerStatus, NodeStatus, Role, Snapshot
@@ -66,7 +66,7 @@ class FakeApplied:
 
 
 @dataclass
-class Asked:
+class PendingRequest:
     """One question to the node, which waits until the test answers it."""
 
     how: str
@@ -91,7 +91,7 @@ class FakeNode:
     known_leader: FakeLeaderHint | None = None
     configuration: Configuration = CONFIGURATION
     state_machine: KeyValueStore = field(default_factory=KeyValueStore)
-    asked: list[Asked] = field(default_factory=list)
+    asked: list[PendingRequest] = field(default_factory=list)
     #: Apply and answer every proposal at once.
     at_once: bool = True
     #: Whatever was acknowledged is here already, and the leader says so at once.
@@ -100,7 +100,7 @@ class FakeNode:
     event_history: EventHistory = field(default_factory=lambda: EventHistory(lambda: 1_700_000_000.0))
     alarms: Alarms = field(default_factory=lambda: Alarms(Clock(), EventLog("node0")))
     #: What the node finds when it looks at itself.
-    counted: Counts = field(default_factory=Counts)
+    counted: NodeMetrics = field(default_factory=NodeMetrics)
     checks: tuple[Check, ...] = (Check("leader", True, "node0"),)
     observers: list[Observer] = field(default_factory=list)
     #: Answer who changes members at once.
@@ -134,7 +134,7 @@ class FakeNode:
         def cancelled(_: Deferred[Any]) -> None:
             asked.is_cancelled = True
 
-        asked = Asked(how, arguments, Deferred(cancelled))
+        asked = PendingRequest(how, arguments, Deferred(cancelled))
         self.asked.append(asked)
         if how == "propose" and not self.leads:
             asked.answer.errback(NotLeader(self.known_leader.node_id if self.known_leader else None))
@@ -200,7 +200,7 @@ class FakeNode:
     def leaderless_seconds(self) -> float:
         return self.fake_leaderless_seconds
 
-    def counts(self) -> Counts:
+    def counts(self) -> NodeMetrics:
         return self.counted
 
     def _member_views_age_seconds(self) -> float:
@@ -366,19 +366,19 @@ class TlsClient(Client):
         self.transport.protocol = outer
         self.protocol = outer.wrappedProtocol
         self._tls = SSL.Connection(certificates.dialler()(), None)
-        self._tls.set_app_data(SimpleNamespace(host="localhost", objection="", hands_shaken=lambda: None))
+        self._tls.set_app_data(SimpleNamespace(host="localhost", objection="", handshake_done=lambda: None))
         self._tls.set_connect_state()
         self._plain = b""
         outer.makeConnection(self.transport)
         for _ in range(2):
-            self.shake_hands()
+            self.continue_handshake()
 
     @property
     def is_shaken(self) -> bool:
         """Whether both ends have finished the handshake."""
         return bool(self._outer._is_settled)
 
-    def shake_hands(self) -> None:
+    def continue_handshake(self) -> None:
         """Go on with the handshake."""
         with suppress(SSL.WantReadError):
             self._tls.do_handshake()
@@ -473,7 +473,7 @@ class FakeLeaseClock:
         return succeed(FakeLeaseTimes(found.ttl_seconds, found.ttl_seconds * part))
 
 
-class WorkingClock(Clock):
+class AutoAdvancingClock(Clock):
     """Time passes while something is done: a little with each look at the clock."""
 
     step_seconds = 0.0005
@@ -496,7 +496,7 @@ class WorkingClock(Clock):
         return self.rightNow - began_seconds
 
 
-class Served:
+class SiteHarness:
     """A node, its site and a clock, without a network."""
 
     def __init__(
@@ -562,7 +562,7 @@ class WireTestCase(SynchronousTestCase):
     """A node that applies at once, and a client that sends requests exactly as given."""
 
     def setUp(self) -> None:
-        self.served = Served()
+        self.served = SiteHarness()
         self.node = self.served.node
         self.node.is_fresh = True
         self.client = self.served.connect()
@@ -617,7 +617,7 @@ class ApiTestCase(SynchronousTestCase):
     forward = False
 
     def setUp(self) -> None:
-        served = Served(self.forward)
+        served = SiteHarness(self.forward)
         self.node = served.node
         self.node.at_once = False
         self.treq = StubTreq(served.api.resource)

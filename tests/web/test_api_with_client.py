@@ -20,7 +20,7 @@ from hraft.client.transactions import Compare, Delete, Get, Increment, Put
 from hraft.kv import commands
 from hraft.kv.commands import CloseSession
 from tests.support.fake_cluster import RequestBody
-from tests.support.web_doubles import URL, FakeLeaderHint, FakeLeaseClock, Served
+from tests.support.web_doubles import URL, FakeLeaderHint, FakeLeaseClock, SiteHarness
 
 T = TypeVar("T")
 
@@ -31,7 +31,7 @@ class ClientAndWebTests(SynchronousTestCase):
     """One node that applies at once, behind the real site."""
 
     def setUp(self) -> None:
-        self.served = Served()
+        self.served = SiteHarness()
         self.node = self.served.node
         self.node.is_fresh = True
         self.agent = RequestTraversalAgent(Resource())  # type: ignore[no-untyped-call]

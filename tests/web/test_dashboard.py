@@ -17,10 +17,10 @@ from hraft.metrics import Histogram, estimated_quantile
 from hraft.node.events import ELECTION, EventHistory
 from hraft.node.member_status import MemberStatus
 from hraft.raft.types import Configuration
-from hraft.web.dashboard import FILES, LATENCY_SECONDS, Feed, Page, Pulse
+from hraft.web.dashboard import FILES, LATENCY_SECONDS, Feed, MetricsSampler, Page
 from hraft.web.guard import Guard, Hosts
 from tests.support.watch_doubles import put
-from tests.support.web_doubles import Client, FakeNode, Served, WireTestCase, get
+from tests.support.web_doubles import Client, FakeNode, SiteHarness, WireTestCase, get
 
 RULES = ("default-src 'none'", "script-src 'self'", "style-src 'self'", "frame-ancestors 'none'", "base-uri 'none'")
 #: What would make HTML or a script of a text.
@@ -87,7 +87,7 @@ class ErrorPageTests(SynchronousTestCase):
     def test_only_browsers_get_a_page(self) -> None:
         """The text of the request stays text in it."""
         for accept, expected in (("text/html,*/*;q=0.8", b"<p>Requests from pages of &#x27;&lt;b&gt;"), ("*/*", b'"code":')):
-            client = Served(guard=Guard(Hosts())).connect()
+            client = SiteHarness(guard=Guard(Hosts())).connect()
             client.send(get("/", f"Accept: {accept}", "Origin: <b>"))
             response = client.received()
             client.hang_up()
@@ -233,7 +233,7 @@ class PulseTests(SynchronousTestCase):
         self.writes = Histogram()
         self.join_answers = {"host1:11000": "connection refused"}
         node: Any = self.node
-        self.figures = Pulse(node, self.clock, self.writes, self.join_answers)
+        self.figures = MetricsSampler(node, self.clock, self.writes, self.join_answers)
 
     def test_writes_are_those_since_the_last_figures(self) -> None:
         """Writes since an earlier viewer left do not count."""
@@ -323,7 +323,7 @@ class EventsTests(SynchronousTestCase):
     """GET /v1/events, byte for byte."""
 
     def setUp(self) -> None:
-        self.served = Served()
+        self.served = SiteHarness()
 
     def tearDown(self) -> None:
         for client in self.served.clients:

@@ -23,9 +23,9 @@ from hraft.web.api import Api
 from hraft.web.guard import Guard, Hosts
 from hraft.web.permissions import READER
 from hraft.web.routing import Endpoint
-from tests.support.held_thread import HeldThread
+from tests.support.manual_thread import ManualThread
 from tests.support.users_doubles import EVERYBODY, USERS, GuardedSite
-from tests.support.web_doubles import Served, get
+from tests.support.web_doubles import SiteHarness, get
 
 
 class New:
@@ -55,7 +55,7 @@ class RefusalTests(SynchronousTestCase):
         site = GuardedSite()
         status = site.ask("GET", "/v1/status", None, "reader").json()
         self.assertEqual((True, site.logins.users_hash), (status["auth"], status["users_hash"]))
-        client = Served().connect()
+        client = SiteHarness().connect()
         client.send(get("/v1/status"))
         self.assertIn(b'"auth":false,"users_hash":null', client.received())
 
@@ -135,7 +135,7 @@ class WaitingTests(SynchronousTestCase):
 
     def test_other_requests_do_not_wait(self) -> None:
         """A password hash delays only the request that needs it, which is answered afterwards."""
-        slow = HeldThread()
+        slow = ManualThread()
         site = GuardedSite(run_in_thread=slow)
         waiting = [site.begin("GET", "/key/web/a", None, "admin"), site.begin("GET", "/v1/watch?since=0", None, "admin")]
         self.assertEqual(200, site.ask("GET", "/key/web/a", None, "writer").status)
@@ -149,7 +149,7 @@ class WaitingTests(SynchronousTestCase):
             client.hang_up()
 
     def test_a_request_is_dropped_if_its_client_disconnects(self) -> None:
-        slow = HeldThread()
+        slow = ManualThread()
         site = GuardedSite(run_in_thread=slow)
         for target in ("/v1/kv/web/a", "/v1/watch"):
             site.begin("DELETE" if "kv" in target else "GET", target, None, "admin").hang_up()

@@ -8,12 +8,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraft.http.messages import Request
 from hraft.web.guard import Guard, Hosts
 from tests.support.users_doubles import GuardedSite
-from tests.support.web_doubles import Served, get, post
+from tests.support.web_doubles import SiteHarness, get, post
 
 
 def asked(hosts: Hosts, method: str, *headers: str, host: str = "localhost:11000") -> tuple[int, bytes]:
     """The status, and the body, of a request without users."""
-    client = Served(guard=Guard(hosts)).connect()
+    client = SiteHarness(guard=Guard(hosts)).connect()
     data = post(b'{"a":"1"}', *headers) if method == "POST" else get("/key/a", *headers, method=method)
     client.send(data.replace(b"Host: localhost\r\n", f"Host: {host}\r\n".encode()))
     head, _, body = client.received().partition(b"\r\n\r\n")
@@ -81,7 +81,7 @@ class HostTests(SynchronousTestCase):
 
     def test_checks_are_open(self) -> None:
         """An orchestrator may use any host name."""
-        client = Served(guard=Guard(Hosts())).connect()
+        client = SiteHarness(guard=Guard(Hosts())).connect()
         client.send(get("/livez").replace(b"localhost", b"node.of.orchestrator"))
         self.assertNotIn(b"403", client.received().split(b"\r\n")[0])
 

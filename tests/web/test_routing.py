@@ -14,7 +14,7 @@ from hraft.http.messages import Request
 from hraft.http.problems import Problem
 from hraft.web.startup import StartupApi
 from hraft.web.tree import node_api
-from tests.support.web_doubles import FakeLeaseClock, FakeNode, Served
+from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness
 
 METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "M-SEARCH", "get", "?", "\xc4")
 
@@ -24,7 +24,9 @@ def apis():
     """Return each API with routes. A mounted resource passes its requests to one of them."""
     node = FakeNode()
     etcd = EtcdService(node, FakeLeaseClock(node))
-    served = Served(node=node, extensions=lambda hub: [EtcdApi(etcd, hub)], http2=lambda api, hub: GrpcServer(api, etcd, hub))
+    served = SiteHarness(
+        node=node, extensions=lambda hub: [EtcdApi(etcd, hub)], http2=lambda api, hub: GrpcServer(api, etcd, hub)
+    )
     return {"node": served.api, "grpc": served.api.http2.api, "own state machine": node_api(node, served.site)}
 
 

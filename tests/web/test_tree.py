@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from hraft.kv.store import KeyValueStore
 from hraft.web.tree import node_api
-from tests.support.web_doubles import Served, WireTestCase
+from tests.support.web_doubles import SiteHarness, WireTestCase
 
 
 class Tally:
@@ -25,7 +25,7 @@ class Tally:
 
 class CustomStateMachineTests(WireTestCase):
     def setUp(self) -> None:
-        self.served = Served()
+        self.served = SiteHarness()
         self.node = self.served.node
         self.node.state_machine = cast(KeyValueStore, Tally())
         self.node.is_fresh = True

@@ -16,7 +16,7 @@ from hraft.cli.backup.backup_reading import is_stream, seekable
 from hraft.cli.backup.data_directory import has_store, held, read_store
 from hraft.cli.backup.recovery import planned_recovery
 from hraft.cli.backup.recovery import restore as restored_from
-from hraft.cli.printing import complain, output
+from hraft.cli.printing import output, print_error
 from hraft.cli.session import Session, is_without_leader, offline, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import Unavailable
@@ -60,7 +60,7 @@ def backup(session: Session, file: str) -> None:
     words = f"{file}: {size_bytes} bytes, all entries up to {snapshot.index}"
     if is_stream(file):
         # Print the summary to stderr, because stdout may contain the backup itself.
-        complain(json.dumps(told) if session.printing.is_json else words)
+        print_error(json.dumps(told) if session.printing.is_json else words)
     elif session.printing.is_json:
         session.printing.document(told)
     else:
@@ -149,13 +149,13 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
         "users": made.users_count,
     }
     if made.users_count:
-        complain(
+        print_error(
             f"hraft: the backup has {made.users_count} users, with their tokens, passwords and permissions of that time: "
             "take away again all access that was taken away since (`hraft users list`), or use --no-users"
         )
     old_addresses = made.snapshot.configuration.members.values()
     if node_id is None and _is_local(raddr) and not all(map(_is_local, old_addresses)):
-        complain(
+        print_error(
             f"hraft: the node keeps the name {raddr} for good, although the old members were on other machines; "
             "for a node with --advertise HOST, restore into an empty directory again, with --raddr HOST:12000"
         )

@@ -47,7 +47,7 @@ def seekable(file: str, directory: str | None = None) -> Iterator[str]:
             raise type(error)(str(error).replace(copy.name, name)) from error
 
 
-def lasting_values(file: str, prefix: bytes, revision: int | None) -> dict[bytes, bytes]:
+def values_without_lease(file: str, prefix: bytes, revision: int | None) -> dict[bytes, bytes]:
     """Verify a whole backup, and return the values of its keys that begin with `prefix` and have no lease.
 
     With `revision`, return the values as of that revision. Raises HraftError and OSError.

@@ -12,11 +12,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from glob import escape, glob
 
-from hraft.errors import BadCommand, Compacted, DirectoryUnusable, FormatUnknown, LogCorrupted, in_words
+from hraft.errors import BadCommand, Compacted, DirectoryUnusable, FormatUnknown, LogCorrupted, format_error
 from hraft.kv.commands import decode_command
 from hraft.kv.store import KeyValueStore
 from hraft.raft.types import ORIGIN, Configuration, Entry, EntryId, EntryKind, Snapshot
-from hraft.storage.commit_note import read_commit_note
+from hraft.storage.commit_hint import read_commit_hint
 from hraft.storage.directory import (
     DataDirectory,
     Identity,
@@ -26,7 +26,7 @@ from hraft.storage.directory import (
     missing_log,
     read_identity,
 )
-from hraft.storage.files import File, FileSystem, LocalFile, LocalFileSystem, after_a_loss, names_in
+from hraft.storage.files import File, FileSystem, LocalFile, LocalFileSystem, data_loss_advice, names_in
 from hraft.storage.log import SEGMENT_NAME, FoundLog, LogDamaged, read_log
 from hraft.storage.log_end import read_log_end
 from hraft.storage.missing_files import missing_beginning, missing_end
@@ -56,7 +56,7 @@ def held(directory: str, to_change: bool = False) -> Iterator[str]:
     except FileNotFoundError:
         pass
     except OSError as error:
-        raise DirectoryUnusable(f"{path} cannot be used: {in_words(error)}") from error
+        raise DirectoryUnusable(f"{path} cannot be used: {format_error(error)}") from error
     try:
         yield path
     finally:
@@ -145,9 +145,9 @@ def read_contents(path: str, identity: Identity | None = None) -> Contents:
         covered_index = max((each.snapshot.index for each in snapshots if each.snapshot is not None), default=0)
         log, damage = _read_log(files, f"{path}/log", covered_index)
         segments = _segments(files, f"{path}/log", log)
-        end, committed = read_log_end(files, path, identity.cluster_id), read_commit_note(files, f"{path}/log")
+        end, committed = read_log_end(files, path, identity.cluster_id), read_commit_hint(files, f"{path}/log")
     except OSError as error:
-        raise DirectoryUnusable(f"{path} cannot be read: {in_words(error)}") from error
+        raise DirectoryUnusable(f"{path} cannot be read: {format_error(error)}") from error
     lost_end = "" if damage else missing_end(path, log, covered_index, end, committed)
     return Contents(path, identity, log, damage, segments, snapshots, missing_beginning(path, log, covered_index, end), lost_end)
 
@@ -356,7 +356,7 @@ class Diagnosis:
     is_damage: bool
 
 
-def verdicts_of(contents: Contents) -> tuple[Diagnosis, ...]:
+def diagnose_contents(contents: Contents) -> tuple[Diagnosis, ...]:
     """Diagnose each way in which the directory differs from that of a cleanly stopped node.
 
     The problems that prevent a node from starting come first.
@@ -381,13 +381,13 @@ def _of_directory(contents: Contents) -> list[Diagnosis]:
 def _of_log(contents: Contents) -> list[Diagnosis]:
     log, path, found = contents.log, contents.path, []
     if contents.damage is not None:
-        found.append(Diagnosis(contents.damage.problem, after_a_loss(path), True))
+        found.append(Diagnosis(contents.damage.problem, data_loss_advice(path), True))
     for problem in log.covered:
         found.append(Diagnosis(problem, _COVERED, False))
     if log.torn is not None and not contents.lost_end and not _of_directory(contents):
         problem = f"{path}/log/{log.torn.name}, byte {log.torn.end} of {log.torn.size}: batch {log.torn.batch} is incomplete"
         found.append(Diagnosis(problem, _TORN, False))
-    found += [Diagnosis(problem, after_a_loss(path), True) for problem in (contents.gap, contents.lost_end) if problem]
+    found += [Diagnosis(problem, data_loss_advice(path), True) for problem in (contents.gap, contents.lost_end) if problem]
     newest = contents.newest
     is_void = newest is not None and log.segments and log.next_index != newest.index + 1 and not contents.entries_after(newest)
     if newest is not None and is_void and not contents.gap and not contents.lost_end and not _ends_with(contents):
@@ -412,7 +412,7 @@ def _of_snapshots(contents: Contents) -> list[Diagnosis]:
             continue
         is_newer = int(each.name[:20]) > newest_index
         if is_newer and contents.gap:
-            found.append(Diagnosis(each.problem, after_a_loss(contents.path), True))
+            found.append(Diagnosis(each.problem, data_loss_advice(contents.path), True))
         elif is_newer:
             found.append(Diagnosis(each.problem, _SET_ASIDE, False))
         else:
@@ -430,7 +430,7 @@ def _of_state(contents: Contents) -> list[Diagnosis]:
         if has_store(path):
             read_store(path)
     except LogCorrupted as error:
-        return [Diagnosis(str(error), after_a_loss(contents.path), True)]
+        return [Diagnosis(str(error), data_loss_advice(contents.path), True)]
     return []
 
 

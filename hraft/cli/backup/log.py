@@ -8,8 +8,8 @@ from typing import Any
 
 import click
 
-from hraft.cli.backup.data_directory import Contents, held, read_contents, state_at, verdicts_of
-from hraft.cli.printing import complain, field, shown
+from hraft.cli.backup.data_directory import Contents, diagnose_contents, held, read_contents, state_at
+from hraft.cli.printing import field, print_error, shown
 from hraft.cli.session import NO, Session, bytes_of, offline, pass_session
 from hraft.kv.commands import prefix_end
 from hraft.kv.records import Record
@@ -34,7 +34,7 @@ def verify(session: Session, directory: str) -> None:
     """Check all files in DIRECTORY. Print each problem with its solution; exit code 1 if a node would not start."""
     with held(directory) as path:
         contents = read_contents(path)
-    verdicts, printing = verdicts_of(contents), session.printing
+    verdicts, printing = diagnose_contents(contents), session.printing
     for verdict in verdicts:
         if printing.is_json:
             printing.document({"damage": verdict.is_damage, "problem": verdict.problem, "advice": verdict.advice})
@@ -133,7 +133,7 @@ def replay(session: Session, directory: str, to_index: int | None, prefix: str, 
             _end_where_damaged(session, contents)
         state, printing = state_at(contents, to_index), session.printing
     for repair in state.repairs:
-        complain(f"hraft: {repair}")
+        print_error(f"hraft: {repair}")
     begin = bytes_of(prefix)
     for key, record in state.store.range(begin, prefix_end(begin)):
         if is_json or printing.is_json:

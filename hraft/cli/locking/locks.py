@@ -22,7 +22,7 @@ from hraft import limits
 from hraft.cli import processes
 from hraft.cli.duration_options import Seconds, WholeSeconds
 from hraft.cli.locking.lock_holders import break_lock, show_locks
-from hraft.cli.printing import complain, field, shown
+from hraft.cli.printing import field, print_error, shown
 from hraft.cli.session import Session, bytes_of, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import LockLost
@@ -203,7 +203,7 @@ class Child:
             self.lose()
 
 
-def leave_keys_to_child(is_running: Callable[[], bool], end: Callable[[int], None]) -> None:
+def leave_terminal_signals_to_child(is_running: Callable[[], bool], end: Callable[[int], None]) -> None:
     """Call `end(number)` on SIGINT and SIGQUIT, unless the signal comes from the terminal while the user's command is running.
 
     The terminal sends Ctrl-C and Ctrl-\\ to the command, too, and the command decides what they mean. An interactive shell, for
@@ -251,7 +251,7 @@ wait_option = click.option(
 )
 
 
-class Locking(click.Command):
+class LockingCommand(click.Command):
     """A click command whose last arguments are another command line, with or without a separating `--`.
 
     For example, `hraft lock --ttl 5 NAME sh -e SCRIPT` is parsed as `hraft lock --ttl 5 NAME -- sh -e SCRIPT`.
@@ -272,7 +272,7 @@ class Locking(click.Command):
         return super().parse_args(ctx, args)
 
 
-@click.command(cls=Locking)
+@click.command(cls=LockingCommand)
 @click.argument("name", required=False)
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @ttl_option
@@ -339,7 +339,7 @@ def lock(
         describe = partial(this_program, program=command[0] if command else "")
         held = Contender(client, bytes_of(name), ttl, description=description, limit=limit, describe=describe)
         if not session.printing.is_json:
-            held.tell = lambda text: complain(f"hraft: {text}")
+            held.tell = lambda text: print_error(f"hraft: {text}")
         fence = await held.acquire(held.new_scope(wait_seconds))
         try:
             if runner is None:
@@ -372,7 +372,7 @@ class CommandRunner:
         """Set up the handling of SIGINT and SIGQUIT. Call this before the first request, which may start threads."""
         from hraft.cli.reactor import end
 
-        leave_keys_to_child(lambda: self._is_started, end)
+        leave_terminal_signals_to_child(lambda: self._is_started, end)
 
     async def run(self, held: Contender, **variables: str) -> int | None:
         """Run the command, and return its exit code, or None if it was terminated because the lock was lost or about to expire.

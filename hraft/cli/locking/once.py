@@ -11,8 +11,8 @@ from functools import partial
 import click
 
 from hraft.cli.duration_options import Seconds
-from hraft.cli.locking.locks import CommandRunner, Locking, ttl_option
-from hraft.cli.printing import complain
+from hraft.cli.locking.locks import CommandRunner, LockingCommand, ttl_option
+from hraft.cli.printing import print_error
 from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, bytes_of, pass_session
 from hraft.client.checkpoints import check_period
@@ -44,7 +44,7 @@ def present_period(every: str, now: Callable[[], float] = time.time) -> str:
     return f"{datetime.fromtimestamp(start_seconds, timezone.utc):%Y-%m-%dT%H:%M:%SZ}"
 
 
-@click.command(cls=Locking)
+@click.command(cls=LockingCommand)
 @click.argument("job")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @click.option("--every", metavar="INTERVAL", help="Length of the periods in UTC, such as 15m, 1h, 1d or 1w.")
@@ -87,7 +87,7 @@ def once(
     def tell(text: str, is_usual: bool = True) -> None:
         # Print routine messages only to a terminal, because cron sends an email for any output.
         if not session.printing.is_json and (sys.stderr.isatty() or not is_usual):
-            complain(f"hraft: {text}")
+            print_error(f"hraft: {text}")
 
     async def body(client: Client) -> int:
         runner.prepare()

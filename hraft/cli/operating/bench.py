@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 
 from hraft import limits
 from hraft.cli.duration_options import Seconds
-from hraft.cli.printing import complain
+from hraft.cli.printing import print_error
 from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, pass_session
 from hraft.client.client import Client
@@ -33,7 +33,7 @@ from hraft.net.certificates import CertificateFiles
 PREFIX = "hraft-bench/"
 
 
-class Asker(Protocol):
+class LoadClient(Protocol):
     """An HTTP connection that sends one request at a time until the time `until`, and records the latency of each.
 
     It parses only the status and the length of each response.
@@ -107,7 +107,7 @@ def bench(session: Session, seconds: float, clients: int, reads: bool, value_byt
         except (Unavailable, BadResponse):
             is_reached = False
         if not is_reached:
-            complain(f"hraft: this command cannot reach the leader, so it measures through {endpoint}")
+            print_error(f"hraft: this command cannot reach the leader, so it measures through {endpoint}")
             url = endpoint
         await client.put(f"{PREFIX}0", "x" * value_bytes)
         try:
@@ -146,7 +146,7 @@ async def _measure(
     reactor: Any, endpoint: IStreamClientEndpoint, seconds: float, clients: int, request: Callable[[], bytes]
 ) -> tuple[list[float], int]:
     until = monotonic() + seconds
-    askers = [Asker(request, monotonic, until) for _ in range(clients)]
+    askers = [LoadClient(request, monotonic, until) for _ in range(clients)]
     await DeferredList([connectProtocol(endpoint, asker) for asker in askers], fireOnOneErrback=True)
     await DeferredList([asker.done for asker in askers])
     latencies = sorted(latency for asker in askers for latency in asker.latencies_seconds)

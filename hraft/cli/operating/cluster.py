@@ -13,7 +13,7 @@ import click
 from hraft.cli.duration_options import Seconds
 from hraft.cli.operating.claims import claim_at
 from hraft.cli.operating.unreached_members import has_quorum, indirect, is_fresh, is_online, statuses_behind, with_contacts
-from hraft.cli.printing import complain, mebibytes, shown
+from hraft.cli.printing import mebibytes, print_error, shown
 from hraft.cli.session import CHECK_ENDPOINTS, UNAVAILABLE, UNKNOWN, Session, listed_urls, pass_session, view_at
 from hraft.client.client import Client
 from hraft.client.drivers.blocking import run
@@ -267,7 +267,7 @@ def _print(session: Session, report: _Report) -> None:
     if len(clusters) > 1:
         names = shown(", ".join(sorted(clusters)).encode())
         detail = f"the endpoints lead to {len(clusters)} clusters: {names}; check them, and the nodes of a load balancer"
-        complain(json.dumps({"error": "two_clusters", "detail": detail}) if session.printing.is_json else f"hraft: {detail}")
+        print_error(json.dumps({"error": "two_clusters", "detail": detail}) if session.printing.is_json else f"hraft: {detail}")
     if session.printing.is_json:
         for node in nodes:
             session.printing.document(node)
@@ -276,24 +276,24 @@ def _print(session: Session, report: _Report) -> None:
     session.printing.table(columns, _status_rows(nodes, columns), _colour_of)
     for node in nodes:
         if "error" in node:
-            complain(shown(f"hraft: {node['id']} {_UNREACHED[node['online']]}: {node['error']}".encode()))
+            print_error(shown(f"hraft: {node['id']} {_UNREACHED[node['online']]}: {node['error']}".encode()))
     if session.printing.is_terminal and len(clusters) == 1:
         session.printing.line(_summary(nodes, is_paused))
     has_leader = any(node.get("leader") for node in nodes)
     has_alarm = bool(_alarms_of(nodes, "split_brain", "foreign_member"))
     sees_other_cluster = has_alarm or len(clusters) > 1 or any(_OTHER_CLUSTER in node.get("error", "") for node in nodes)
     if not any(node["online"] for node in nodes):
-        complain(f"hraft: no node responds; {CHECK_ENDPOINTS}")
+        print_error(f"hraft: no node responds; {CHECK_ENDPOINTS}")
     elif not has_leader and sees_other_cluster:
-        complain(f"hraft: this cluster has no leader, and another cluster responds; {_ASK_DOCTOR}")
+        print_error(f"hraft: this cluster has no leader, and another cluster responds; {_ASK_DOCTOR}")
     elif not has_leader:
-        complain("hraft: the cluster has no leader, so writes are not possible; start more of its nodes")
+        print_error("hraft: the cluster has no leader, so writes are not possible; start more of its nodes")
     waits_for = sorted({member for node in nodes for member in node.get("upgrade_waits_for", ())})
     if waits_for:
         names = shown(", ".join(waits_for).encode())
-        complain(f"hraft: new features are available once these members run the new version: {names}")
+        print_error(f"hraft: new features are available once these members run the new version: {names}")
     for line in _alarm_lines(nodes, has_leader):
-        complain(line)
+        print_error(line)
 
 
 def _summary(nodes: list[dict[str, Any]], is_paused: bool) -> str:
@@ -382,7 +382,7 @@ def list_members(session: Session) -> None:
     else:
         printing.table(("ID", "ROLE", "RAFT ADDRESS", "HTTP ADDRESS", "LAG", "LAST CONTACT"), map(_member_row, listed))
     if view.leader_id is None:
-        complain("hraft: the cluster has no leader")
+        print_error("hraft: the cluster has no leader")
         raise SystemExit(UNAVAILABLE)
 
 
@@ -426,7 +426,7 @@ def add(session: Session, node_id: str, raft_address: str, learner: bool) -> Non
     role = session.run(body)
     _done(session, f"{node_id} is a {role}", {"id": node_id, "role": role})
     if role != "voter" and not learner:
-        complain(f"hraft: {node_id} has not caught up yet; it will be promoted to voter automatically")
+        print_error(f"hraft: {node_id} has not caught up yet; it will be promoted to voter automatically")
         raise SystemExit(UNKNOWN)
 
 

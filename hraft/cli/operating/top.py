@@ -11,7 +11,7 @@ import msgspec
 from twisted.internet.defer import Deferred, DeferredList
 
 from hraft.cli.duration_options import WholeSeconds
-from hraft.cli.printing import complain, shown
+from hraft.cli.printing import print_error, shown
 from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, pass_session
 from hraft.client.client import Client
@@ -53,7 +53,7 @@ async def _watch(client: Client, session: Session, seconds: int, count: int | No
             total = sum(node["count"] for node in nodes)
             session.printing.line(f"{total / seconds:,.0f} requests per second on {_count(nodes)}{_of(silent)}\n")
         elif silent:
-            complain(f"hraft: counted on {_count(nodes)}{_of(silent)}")
+            print_error(f"hraft: counted on {_count(nodes)}{_of(silent)}")
         session.printing.table(_COLUMNS, _rows(merged, seconds, rows_count))
 
 

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, paddin
 from cryptography.x509.oid import NameOID, PublicKeyAlgorithmOID
 from OpenSSL import crypto
 
-from hraft.cli.printing import complain
+from hraft.cli.printing import print_error
 from hraft.cli.session import Session, offline, pass_session
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import (
@@ -70,7 +70,7 @@ _HOST = re.compile(r"(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?(\.[A-
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
+class CreatedFiles:
     """The paths of a new certificate and its private key, and the time at which the certificate expires."""
 
     certificate: str
@@ -78,7 +78,7 @@ class Made:
     expires_at: datetime
 
 
-def make_authority(directory: str, days: int = AUTHORITY_DAYS) -> Made:
+def make_authority(directory: str, days: int = AUTHORITY_DAYS) -> CreatedFiles:
     """Create a CA certificate and its key in `directory`, which is created if necessary. Raises CertificateUnusable."""
     folder = Path(directory)
     try:
@@ -94,19 +94,19 @@ def make_authority(directory: str, days: int = AUTHORITY_DAYS) -> Made:
     return _written(folder, AUTHORITY, [builder.sign(key, hashes.SHA256())], key)
 
 
-def sign_node(directory: str, name: str, hosts: Sequence[str], days: int = DAYS) -> Made:
+def sign_node(directory: str, name: str, hosts: Sequence[str], days: int = DAYS) -> CreatedFiles:
     """Create a certificate for a node with these host names and IP addresses. It is valid for TLS servers and TLS clients."""
     if not hosts:
         raise CertificateUnusable(f"node {name}: no host; pass the host names or IP addresses of the node with --host")
     return _sign(directory, name, [_subject(host) for host in hosts], (SERVER, CLIENT), days)
 
 
-def sign_client(directory: str, name: str, days: int = DAYS) -> Made:
+def sign_client(directory: str, name: str, days: int = DAYS) -> CreatedFiles:
     """Create a certificate for a client. It is not valid for servers."""
     return _sign(directory, name, [], (CLIENT,), days)
 
 
-def renew(directory: str, name: str, days: int = DAYS) -> Made:
+def renew(directory: str, name: str, days: int = DAYS) -> CreatedFiles:
     """Replace a certificate and its key with new ones for the same names and uses. Raises CertificateUnusable.
 
     The CA that is now in `directory` signs the new certificate. The old certificate may have expired, or be from another CA.
@@ -130,7 +130,7 @@ def renew(directory: str, name: str, days: int = DAYS) -> Made:
     _check_own_file(folder, name)
     chain, key = _issue(folder, old.subject, kept, days, old.issuer)
     _replace({key_where: _key_pem(key), where: _chain_pem(chain)})
-    return Made(str(where), str(key_where), chain[0].not_valid_after_utc)
+    return CreatedFiles(str(where), str(key_where), chain[0].not_valid_after_utc)
 
 
 def _check_own_file(folder: Path, name: str) -> None:
@@ -154,7 +154,7 @@ def _check_name(name: str) -> None:
 
 def _sign(
     directory: str, name: str, subjects: Sequence[x509.GeneralName], usages: Sequence[x509.ObjectIdentifier], days: int
-) -> Made:
+) -> CreatedFiles:
     _check_name(name)
     folder, subject = Path(directory), x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     extensions = [x509.ExtendedKeyUsage(usages), *([x509.SubjectAlternativeName(subjects)] if subjects else [])]
@@ -269,7 +269,7 @@ def _chain_pem(chain: Sequence[x509.Certificate]) -> bytes:
     return b"".join(each.public_bytes(serialization.Encoding.PEM) for each in chain)
 
 
-def _written(folder: Path, name: str, chain: Sequence[x509.Certificate], key: ec.EllipticCurvePrivateKey) -> Made:
+def _written(folder: Path, name: str, chain: Sequence[x509.Certificate], key: ec.EllipticCurvePrivateKey) -> CreatedFiles:
     """Write a new key file and a new certificate file. If either exists, write nothing and raise CertificateUnusable.
 
     The key is written first, because the certificate is useless without it.
@@ -289,7 +289,7 @@ def _written(folder: Path, name: str, chain: Sequence[x509.Certificate], key: ec
             for each in created:
                 each.unlink()
             raise CertificateUnusable(f"{path}: {os.strerror(error.errno or 0)}") from error
-    return Made(str(where), str(key_where), chain[0].not_valid_after_utc)
+    return CreatedFiles(str(where), str(key_where), chain[0].not_valid_after_utc)
 
 
 def _replace(contents: dict[Path, bytes]) -> None:
@@ -367,7 +367,9 @@ def node(session: Session, directory: str, name: str, hosts: tuple[str, ...], da
     where = _paths(Path(directory), AUTHORITY)[0]
     signer = read_certificates(str(where), str(where))[0]
     if not all(is_for(signer, usage) for usage in (SERVER, CLIENT)):
-        complain(f"hraft: warning: {where} does not allow both serverAuth and clientAuth, so this does not work for Raft ports")
+        print_error(
+            f"hraft: warning: {where} does not allow both serverAuth and clientAuth, so this does not work for Raft ports"
+        )
 
 
 @certs.command()
@@ -397,10 +399,10 @@ def renew_certificate(session: Session, directory: str, name: str, days: int) ->
     made = renew(directory, name, days)
     _told(session, made)
     if made.expires_at < wanted_at:
-        complain("hraft: warning: the certificate expires with its authority; change the authority: docs/security.md#the-ca")
+        print_error("hraft: warning: the certificate expires with its authority; change the authority: docs/security.md#the-ca")
 
 
-def _told(session: Session, made: Made) -> None:
+def _told(session: Session, made: CreatedFiles) -> None:
     if session.printing.is_json:
         session.printing.document({"certificate": made.certificate, "key": made.key, "expires_at": made.expires_at.isoformat()})
     else:

@@ -31,7 +31,7 @@ from hraft.auth.users import (
     with_role,
     without_token,
 )
-from hraft.cli.printing import complain, field, shown
+from hraft.cli.printing import field, print_error, shown
 from hraft.cli.session import NO, Session, bytes_of, offline, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import KeyNotFound, Refused
@@ -180,7 +180,7 @@ def add(session: Session, file: str | None, name: str, role: Role, written: Any,
     edit_users(file, change)
     session.printing.line(f"{file}: added {name}")
     if is_new:
-        complain(f"hraft: created the user file {file}")
+        print_error(f"hraft: created the user file {file}")
 
 
 @users.command("change")
@@ -212,7 +212,7 @@ def change(session: Session, file: str | None, name: str, role: Role, written: A
         session.printing.line(f"{file}: changed {name}")
         is_still_limited = keeps_keys and read_users(file)[name].rules is not None
     if is_still_limited:
-        complain(f"hraft: {name} is still limited to the same keys; change them with --read, --write or --all-keys")
+        print_error(f"hraft: {name} is still limited to the same keys; change them with --read, --write or --all-keys")
 
 
 @users.command("remove")
@@ -232,7 +232,7 @@ def remove(session: Session, file: str | None, name: str) -> None:
     _change(file, name, lambda user: None)
     session.printing.line(f"{file}: removed {name}")
     if admins == {name}:
-        complain(f"hraft: {file}: {_NO_ADMIN}")
+        print_error(f"hraft: {file}: {_NO_ADMIN}")
 
 
 @users.command("passwd")
@@ -384,7 +384,7 @@ def import_users(session: Session, file: str) -> None:
     known = session.run(body)
     different = [name for name, user_hash in known.items() if user_hash != hash_of({name: found[name]})]
     for name in different:
-        complain(f"hraft: the cluster has another user {name}, who was not changed")
+        print_error(f"hraft: the cluster has another user {name}, who was not changed")
     sys.exit(NO if different else 0)
 
 
@@ -452,12 +452,12 @@ def _change_cluster(
     session.printing.line(f"{done} {name}")
     _warn_of_file(name, changed)
     if not changed["has_admin"]:
-        complain(f"hraft: {_NO_ADMIN}")
+        print_error(f"hraft: {_NO_ADMIN}")
 
 
 def _warn_of_file(name: str, response: dict[str, Any]) -> None:
     if response["is_in_file"]:
-        complain(f"hraft: the user file of a node has another {name}, who counts there: see `hraft users remove --help`")
+        print_error(f"hraft: the user file of a node has another {name}, who counts there: see `hraft users remove --help`")
 
 
 def _password_field(password: bytes) -> dict[str, str]:
@@ -509,9 +509,9 @@ def _new_password(name: str, password_file: str | None) -> bytes:
         raise BadUserFile(f"the password must have at least {_LEAST_CHARACTERS_COUNT} characters, not {len(password)}")
     # Unprintable characters cause only a warning, because programs that read the password from the same file can still log in.
     if not password.isprintable():
-        complain("hraft: warning: the password has characters that cannot be typed, or is not UTF-8 text")
+        print_error("hraft: warning: the password has characters that cannot be typed, or is not UTF-8 text")
     if is_in_quotes(password):
-        complain("hraft: warning: the password is in quotation marks, which count as a part of it")
+        print_error("hraft: warning: the password is in quotation marks, which count as a part of it")
     return password.encode("utf-8", "surrogateescape")
 
 

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from hraft import errors, limits
-from hraft.cli.printing import complain
+from hraft.cli.printing import print_error
 from hraft.cli.session import Session
 from hraft.cli.store.key_files.entries import Warn, quoted
 from hraft.cli.store.progress import progress
@@ -80,10 +80,10 @@ def reporting(session: Session, keys_count: int, verb: str = "write", participle
             if not tally.has_changed:
                 raise
             tally.pending_count = 0
-        raise PartlyWritten(f"{tally}. The next request failed: {errors.in_words(error)}") from error
+        raise PartlyWritten(f"{tally}. The next request failed: {errors.format_error(error)}") from error
     except (SystemExit, KeyboardInterrupt):
         document = {"error": PartlyWritten.__name__, "detail": str(tally)}
-        complain(json.dumps(document) if session.printing.is_json else f"hraft: {tally}")
+        print_error(json.dumps(document) if session.printing.is_json else f"hraft: {tally}")
         raise
 
 
@@ -113,7 +113,7 @@ async def write_keys(session: Session, client: Client, puts: Sequence[Put], warn
     with reporting(session, len(puts)) as tally:
         await check_permissions(session, client, puts)
         if len(list(batches(puts))) > 1:
-            remaining = await _without_first_unchanged(session, client, puts)
+            remaining = await _without_leading_unchanged(session, client, puts)
             tally.add(len(puts) - len(remaining), has_changed=False)
             if remaining and fits_into_transaction(remaining):
                 tally.pending_count = len(remaining)
@@ -124,7 +124,7 @@ async def write_keys(session: Session, client: Client, puts: Sequence[Put], warn
     return changed_count
 
 
-async def _without_first_unchanged(session: Session, client: Client, puts: Sequence[Put]) -> list[Put]:
+async def _without_leading_unchanged(session: Session, client: Client, puts: Sequence[Put]) -> list[Put]:
     """Compare `puts` with the store from the start, and return them without the keys that were found unchanged.
 
     The comparison stops once the changed keys no longer fit into one transaction. The remaining puts are returned unchecked,

@@ -17,7 +17,7 @@ from threading import TIMEOUT_MAX, Condition, Thread
 import click
 
 from hraft.cli import processes
-from hraft.cli.printing import complain, shown
+from hraft.cli.printing import print_error, shown
 from hraft.cli.session import Session
 from hraft.client.client import Client
 from hraft.client.errors import Forbidden, LoginNeeded
@@ -60,7 +60,7 @@ def run_for_changes(
             while not runs.wait_for_limit(_WAKE_SECONDS):
                 # Exit if the cluster rejects the credentials. The mirror would retry for ever, although it has found no better
                 # credentials in the password or token file.
-                if isinstance(refusal := mirror._slot.follower.refusal, (LoginNeeded, Forbidden)):
+                if isinstance(refusal := mirror._slot.synchronizer.refusal, (LoginNeeded, Forbidden)):
                     raise refusal
 
     async def replay(client: Client) -> None:
@@ -73,7 +73,7 @@ def run_for_changes(
 
     async def body(client: Client) -> int:
         session.caller.log.is_enabled = not session.printing.is_json
-        logger, handler = logging.getLogger("hraft"), _Complaints()
+        logger, handler = logging.getLogger("hraft"), _StderrLogHandler()
         logger.setLevel(logging.INFO)
         logger.addHandler(handler)
         try:
@@ -86,11 +86,11 @@ def run_for_changes(
     return int(session.run(body))
 
 
-class _Complaints(logging.Handler):
+class _StderrLogHandler(logging.Handler):
     """Prints the client library's log records to stderr, in the same format as the other messages of `hraft`."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        complain(f"hraft: {record.getMessage()}")
+        print_error(f"hraft: {record.getMessage()}")
 
 
 class ChangeCommand:
@@ -170,13 +170,13 @@ class ChangeCommand:
                     self._process = self._begin(event, value)
                 except (OSError, ValueError) as error:
                     self.exit_code = 127
-                    complain(f"hraft: the command was not run{cause}: {error}")
+                    print_error(f"hraft: the command was not run{cause}: {error}")
                     continue
             # Wait for the process without holding the lock, so that `stop` can take the lock and terminate the process.
             self._process.communicate(value)
             if self._process.returncode and not self._is_stopped:
                 self.exit_code = processes.shell_code(self._process.returncode)
-                complain(f"hraft: the command has failed{cause} with exit code {self.exit_code}")
+                print_error(f"hraft: the command has failed{cause} with exit code {self.exit_code}")
 
     def _begin(self, event: Event | None, value: bytes) -> subprocess.Popen[bytes]:
         """Start the command, with the event in its environment variables.
@@ -198,7 +198,7 @@ class ChangeCommand:
             # The value may be too large for the environment, or contain NUL bytes, so retry without it. If the error had another
             # cause, this call raises it again.
             started = self._start(variables)
-            complain(f"hraft: the value of {shown(event.key)} is only on stdin, and not in {_VALUE}: {error}")
+            print_error(f"hraft: the value of {shown(event.key)} is only on stdin, and not in {_VALUE}: {error}")
             return started
 
     def _start(self, variables: Mapping[str, str]) -> subprocess.Popen[bytes]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
-from hraft.cli.store.file_comparison import ChangedInput, FileComparison, Places
+from hraft.cli.store.file_comparison import ChangedInput, FileComparison, PathIndex
 from hraft.client.mirrors.settings.documents import Document
 from hraft.client.mirrors.settings.models import MISSING
 from hraft.client.mirrors.settings.paths import Path, folder_of, value_at
@@ -70,12 +70,12 @@ class ComparisonReport:
             **doubts,
         }
         paths = {key: tuple(key.removeprefix(self._prefix).split("/")) for key in documented}
-        causes = Places(paths.values())
+        causes = PathIndex(paths.values())
         differing = [_split(path) for path in comparison.differing - comparison.wrong.keys()]
         # A differing field that overlaps no documented difference was computed by a validator. Any other field may be its cause,
         # so in that case all documented differences are reported.
         has_computed_field = any(not causes.overlapping(path) for path in differing)
-        changed, varying = Places(differing), Places(map(_split, comparison.varying))
+        changed, varying = PathIndex(differing), PathIndex(map(_split, comparison.varying))
         for key, text in documented.items():
             if changed.overlapping(paths[key]):
                 yield key, f"{text}; the program gets another value than from the file"

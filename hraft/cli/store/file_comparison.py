@@ -63,7 +63,7 @@ class FileComparison:
     uncompared: list[ChangedInput] = field(default_factory=list)
 
 
-class Places:
+class PathIndex:
     """A set of paths that can look up which of its members are ancestors or descendants of a given path, or equal to it."""
 
     def __init__(self, paths: Iterable[Path]) -> None:
@@ -112,7 +112,7 @@ def compare(
             result.documented["/".join(path)] = _KEEPS_DIGITS
     tolerated = _with_stored_values(file, document, {*doubts, *document.from_defaults, *result.documented})
     inputs = {each.path: each for each in _changed_inputs(tolerated, document.content, (), document)}
-    places = Places(inputs)
+    places = PathIndex(inputs)
     if conversion.wrong:
         for mismatch in conversion.wrong:
             result.wrong[mismatch.path] = [inputs[path] for path in places.overlapping(mismatch.path)]
@@ -120,7 +120,7 @@ def compare(
     found, result.varying = _confirmed_differences(model, file, of_file, conversion)
     result.differing = {path for path, kind in found.items() if kind is Difference.VALUE}
     result.reordered = found.keys() - result.differing
-    varying = Places(result.varying)
+    varying = PathIndex(result.varying)
     result.uncompared = [each for path, each in inputs.items() if varying.at_or_above(path)]
     if result.differing:
         if (expected := _instance(model, tolerated)) is not MISSING:
@@ -183,7 +183,7 @@ def _confirmed_differences(
         for instance, document in (of_file, parsed), (conversion.instance, conversion.document.content):
             if (again := _instance(model, document)) is not MISSING:
                 varying.update(differences(instance, again, parsed))
-        noise = Places(varying)
+        noise = PathIndex(varying)
         found = {path: kind for path, kind in found.items() if not noise.at_or_above(path)}
     return found, varying
 
@@ -193,7 +193,7 @@ def _is_same_decimal(one: object, other: object, path: Path) -> bool:
     return isinstance(values[0], Decimal) and not differences(*values, None)
 
 
-def _with_causes(paths: Iterable[Path], inputs: Places) -> Iterator[tuple[Path, list[Path]]]:
+def _with_causes(paths: Iterable[Path], inputs: PathIndex) -> Iterator[tuple[Path, list[Path]]]:
     """Yield each of the differing `paths` together with the paths of the changed inputs that may have caused it.
 
     A field that a validator computes has no input of its own. Its causes are all changed inputs of the innermost enclosing table

@@ -16,7 +16,7 @@ from itertools import groupby
 import click
 
 from hraft import limits
-from hraft.cli.printing import complain
+from hraft.cli.printing import print_error
 from hraft.cli.session import Session, pass_session
 from hraft.cli.store.bulk_write import Tally, batches, check_permissions, check_sizes, reporting, write_batch
 from hraft.cli.store.etcd_source import Contents, Etcd, Pair, driver_for, url_of
@@ -123,7 +123,7 @@ class _Copy:
                 # smaller jump, hraft would let a watch resume from one of those etcd revisions, as if its key had not changed.
                 await self._raise_revision(revision + limits.QUIET_REVISIONS_COUNT + 1)
                 changes = f"etcd has changed during the copy, from revision {contents.revision} to {revision}"
-                complain(f"hraft: warning: {changes}; these changes were not copied")
+                print_error(f"hraft: warning: {changes}; these changes were not copied")
 
     async def _check_quota(self) -> None:
         size_bytes = sum(KEY_OVERHEAD_BYTES + len(pair.key) + len(pair.value) for pair in self._contents.pairs)
@@ -144,7 +144,7 @@ class _Copy:
             self._raises_revision = False
             need = f"raising it to that of etcd ({revision}) needs an admin, and hraft 0.3 on all nodes"
             way_out = f"before programs take locks, let an admin send POST /v1/revision?at_least={revision}"
-            complain(f"hraft: warning: the revision and fencing tokens go back, because {need}; {way_out}")
+            print_error(f"hraft: warning: the revision and fencing tokens go back, because {need}; {way_out}")
 
     async def _write(self, tally: Tally) -> None:
         """Write the keys in the order in which etcd created them.

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator
 
 import click
 
-from hraft.cli.printing import complain
+from hraft.cli.printing import print_error
 from hraft.cli.session import Session
 from hraft.operating_system.shell import quote
 
@@ -23,7 +23,7 @@ def hint_at_prefix(session: Session, text: str, command: str, is_key: bool = Fal
     """
     if not session.printing.is_json and ("*" in text or (is_key and text.endswith(("/", ":")))):
         reason = "* is not a wildcard" if "*" in text else f"{quote(text)} is a single key"
-        complain(f"hraft: {reason}; for all keys with a prefix, use: hraft {command} {quote(text.partition('*')[0])}")
+        print_error(f"hraft: {reason}; for all keys with a prefix, use: hraft {command} {quote(text.partition('*')[0])}")
 
 
 def can_be_pruned(prefix: str) -> bool:
@@ -44,9 +44,9 @@ def hint_at_undo(session: Session, prefix: str, keys: Collection[bytes], revisio
     option = f" --prefix {quote(prefix)}" if prefix else ""
     scope = f"with the prefix {quote(prefix)}" if prefix else "of the whole store"
     prune, rest = (" --prune", "") if can_be_pruned(prefix) else ("", " (new keys stay until you delete them)")
-    complain(f"hraft: to undo this import and all later changes of the keys {scope}{rest}:")
-    complain(f"  {hraft} export{option} --revision {revision} > {file}")
-    complain(f"  {hraft} import {file}{option}{prune}")
+    print_error(f"hraft: to undo this import and all later changes of the keys {scope}{rest}:")
+    print_error(f"  {hraft} export{option} --revision {revision} > {file}")
+    print_error(f"  {hraft} import {file}{option}{prune}")
 
 
 def hint_at_backup(session: Session, revision: int) -> None:
@@ -55,7 +55,7 @@ def hint_at_backup(session: Session, revision: int) -> None:
     The revision is still useful if the import ended early, because the history may then still contain it.
     """
     if not session.printing.is_json:
-        complain(f"hraft: the import began after revision {revision}; once the history has lost that, an undo needs a backup")
+        print_error(f"hraft: the import began after revision {revision}; once the history has lost that, an undo needs a backup")
 
 
 def _common_folder(keys: Collection[bytes]) -> str:

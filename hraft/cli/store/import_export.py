@@ -9,19 +9,19 @@ from typing import IO, TYPE_CHECKING
 
 import click
 
-from hraft.cli.printing import complain, field, shortened, shown
+from hraft.cli.printing import field, print_error, shortened, shown
 from hraft.cli.session import Session, bytes_of, offline, pass_session
 from hraft.cli.store.bulk_write import changes_of, check_sizes, first_with_value, write_keys
-from hraft.cli.store.hiding_keys import keys_with_value, warn_of_hiding_keys
+from hraft.cli.store.checkpoints import report_checkpoints, without_stale_checkpoints
 from hraft.cli.store.hints import can_be_pruned, hint_at_backup, hint_at_prefix, hint_at_undo
-from hraft.cli.store.history_room import HistoryRoom
+from hraft.cli.store.history_budget import HistoryBudget
 from hraft.cli.store.json_tables import with_tables_at
 from hraft.cli.store.key_files.entries import Incomplete, Omitted, Warn, quoted
 from hraft.cli.store.key_files.formats import READERS, WRITTEN_FORMATS, file_in_parts, has_types, read_keys
 from hraft.cli.store.keys import read_input, revision_option
-from hraft.cli.store.marks import report_marks, without_passed_marks
 from hraft.cli.store.prefix_import import PrefixImport
 from hraft.cli.store.prefix_reading import items_at, read_prefix
+from hraft.cli.store.shadowed_keys import keys_with_value, warn_of_shadowed_keys
 from hraft.client.checkpoints import is_checkpoint
 from hraft.client.client import Client
 from hraft.client.transactions import Put, to_bytes
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 def _warn(session: Session, text: str) -> None:
-    complain(json.dumps({"warning": text}) if session.printing.is_json else f"hraft: warning: {text}")
+    print_error(json.dumps({"warning": text}) if session.printing.is_json else f"hraft: warning: {text}")
 
 
 @click.command("import")
@@ -119,13 +119,13 @@ def import_keys(
         raise click.UsageError(f"the file has no values, and would empty {quoted(key)}; run `etcdctl get` without --keys-only")
 
     async def body(client: Client) -> tuple[int, int]:
-        wanted = await without_passed_marks(client, values, warn)
+        wanted = await without_stale_checkpoints(client, values, warn)
         puts = [Put(key, value) for key, value in wanted.items()]
-        room = HistoryRoom(warn)
+        room = HistoryBudget(warn)
         whole = PrefixImport(session, bytes_of(prefix), wanted, is_pruning, model, warn, room) if is_pruning or model else None
         if whole is None:
             await room.read_and_check(client, wanted)
-            await warn_of_hiding_keys(client, wanted, bytes_of(prefix), warn)
+            await warn_of_shadowed_keys(client, wanted, bytes_of(prefix), warn)
         if is_dry_run:
             changes, deletions = (await whole.plan(client))[:2] if whole else (await changes_of(session, client, puts), [])
             # Print the file's values instead of the planned ones. A planned JSON table can include entries merged from the store,
@@ -264,12 +264,12 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
         values = session.run(read)
     else:
         # Loaded lazily, so that other commands start faster without the storage modules.
-        from hraft.cli.backup.backup_reading import lasting_values
+        from hraft.cli.backup.backup_reading import values_without_lease
 
-        values = lasting_values(backup, start, revision)
+        values = values_without_lease(backup, start, revision)
     if backup is not None or revision is not None:
         marks = [key for key, value in values.items() if is_checkpoint(key, value)]
-        report_marks(marks, "left out", "if the store has lost them, set them with `hraft put`, or jobs run again", warn)
+        report_checkpoints(marks, "left out", "if the store has lost them, set them with `hraft put`, or jobs run again", warn)
         for key in marks:
             del values[key]
         if not values:

@@ -15,20 +15,20 @@ from traceback import extract_tb, walk_tb
 from types import ModuleType
 from typing import Any, TypeVar
 
-from hraft.cli.printing import Printing, complain
+from hraft.cli.printing import Printing, print_error
 from hraft.cli.store.comparison_report import WAY_OUT, ComparisonReport, order_warning
 from hraft.cli.store.file_comparison import reordered_mappings
 from hraft.cli.store.json_tables import Table, with_whole_tables
 from hraft.cli.store.key_files.entries import Entry, Warn
 from hraft.cli.store.key_files.nested import NonString, String, listed, parsed_document
+from hraft.cli.store.lossless_tables import with_lossless_tables
 from hraft.cli.store.model_variables import Variables, settings_in
-from hraft.cli.store.surviving_tables import with_surviving_tables
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
 from hraft.client.mirrors.settings.paths import Path, path_of
 from hraft.client.mirrors.settings.reader import USE_INIT_SETTINGS, Findings
-from hraft.client.mirrors.settings.reasons import attempt
 from hraft.client.mirrors.settings.sources import Role, ignores_arguments, library_version, only_sources
+from hraft.client.mirrors.settings.validation_errors import attempt
 from hraft.errors import printable
 
 T = TypeVar("T")
@@ -170,7 +170,7 @@ class ModelCheck:
         with _running_program(is_trial=True):
             result = with_whole_tables(values, self._prefix, self._findings)
             if self._parsed is not None:
-                best = with_surviving_tables(self._reader.model, self._parsed, result, self._prefix, self._findings)
+                best = with_lossless_tables(self._reader.model, self._parsed, result, self._prefix, self._findings)
                 result, document = best.values, best.findings.conversion.document
                 paths = (path_of(folder) for folder in document.ordered if folder)
                 self.ordered_tables = {self._prefix + "/".join(path).encode(): path for path in paths}
@@ -310,7 +310,7 @@ class ModelCheck:
                 self._warn(f"{keys[0]!r} is required, and --prune deletes it; each program then needs it from another source")
 
     def _report(self, kind: str, detail: str, **fields: object) -> None:
-        complain(
+        print_error(
             json.dumps({"error": kind, "detail": detail, **fields}) if self._printing.is_json else f"hraft: {printable(detail)}"
         )
 

@@ -29,7 +29,7 @@ from hraft.client.mirrors.settings.sources import (
     read_variables,
     sources_of,
 )
-from hraft.client.mirrors.settings.spellings import decoded
+from hraft.client.mirrors.settings.value_parser import decoded
 
 
 class _Line(NamedTuple):
@@ -93,7 +93,7 @@ class _Settings:
         with only_sources([self.model], lambda role, _: role is Role.ARGUMENTS):
             return name not in collected(self.model, {name: ""})
 
-    def rivals(self) -> Iterator[tuple[str, dict[str, Any]]]:
+    def competing_sources(self) -> Iterator[tuple[str, dict[str, Any]]]:
         """Yield (name, values) for each settings source whose priority lies between the .env file and the keys.
 
         Keys reach the model as constructor arguments. So moving a value from the file into a key reverses its precedence relative
@@ -289,7 +289,7 @@ class Variables:
 
         The environment takes precedence over an .env file, but not over keys.
         """
-        rivals = [rival for settings in self._all for rival in settings.rivals()]
+        rivals = [rival for settings in self._all for rival in settings.competing_sources()]
         for key, line in self._lines.items():
             path = tuple(key.split("/"))
             if not line.text:

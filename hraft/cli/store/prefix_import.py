@@ -17,10 +17,10 @@ from hraft.cli.store.bulk_write import (
     reporting,
     write_in_parts,
 )
-from hraft.cli.store.history_room import HistoryRoom
+from hraft.cli.store.checkpoints import report_checkpoints
+from hraft.cli.store.history_budget import HistoryBudget
 from hraft.cli.store.json_tables import replaced_keys_of, warn_of_hidden_entries, with_stored_entries
 from hraft.cli.store.key_files.entries import Warn, quoted
-from hraft.cli.store.marks import report_marks
 from hraft.cli.store.prefix_reading import read_prefix
 from hraft.client.checkpoints import is_checkpoint
 from hraft.client.client import Client
@@ -61,7 +61,7 @@ class PrefixImport:
         is_pruning: bool,
         model: ModelCheck | None,
         warn: Warn,
-        room: HistoryRoom,
+        room: HistoryBudget,
     ) -> None:
         self._session, self._prefix, self._values = session, prefix, values
         self._is_pruning, self._model, self._warn = is_pruning, model, warn
@@ -96,7 +96,7 @@ class PrefixImport:
         replaced = replaced_keys_of(self._values)
         deletions = [pair.key for pair in others if (self._is_pruning or pair.key in replaced) and pair.key not in spared]
         if self._is_pruning:
-            report_marks(marks, "not pruned", "`hraft del` deletes them", self._warn)
+            report_checkpoints(marks, "not pruned", "`hraft del` deletes them", self._warn)
         unchecked = [key for key in (*self._values, *deletions) if key not in self._permitted]
         await check_permissions(self._session, client, [Put(key, b"") for key in unchecked])
         self._permitted.update(unchecked)

@@ -13,7 +13,7 @@ from weakref import ref
 from hraft.client.drivers.descriptors import leave_sockets_to_parent
 
 
-class Inherited:
+class ForkAware:
     """The base class of objects that a forked child process can keep using."""
 
     def _follow_forks(self) -> None:
@@ -28,7 +28,7 @@ class Inherited:
 
 
 #: The objects to update after a fork. They are in creation order, so each client is updated before its watches and mirrors.
-_objects: dict[ref[Inherited], None] = {}
+_objects: dict[ref[ForkAware], None] = {}
 #: The process that `_objects` belong to. If it differs from `os.getpid()`, there was a fork that has not been handled yet.
 _process_id = os.getpid()
 #: The lock for handling a fork, by process id. Each process needs its own, because a child may inherit its parent's lock in the
@@ -36,7 +36,7 @@ _process_id = os.getpid()
 _forking: dict[int, threading.Lock] = {}
 
 
-def living_objects() -> list[Inherited]:
+def living_objects() -> list[ForkAware]:
     """Return the registered clients, watches and mirrors that still exist.
 
     The list is empty in a child that was forked without Python's fork hooks and has not used a client since, because the objects

@@ -31,7 +31,7 @@ def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> C
 
     @functools.wraps(method)
     def call(self: Any, /, *arguments: P.args, **options: P.kwargs) -> T:
-        check_place()
+        check_no_event_loop()
         return run(method(self._wrapped, *arguments, **options))
 
     return call
@@ -42,7 +42,7 @@ def ending(method: Callable[[Any], Coroutine[Any, Any, None]]) -> Callable[[Any]
 
     @functools.wraps(method)
     def call(self: Any, /) -> None:
-        check_place()
+        check_no_event_loop()
         clean_up(method(self._wrapped))
 
     return call
@@ -74,7 +74,7 @@ def run_in(scope: Scope, acquire: Callable[[Scope], Coroutine[Any, Any, T]]) -> 
         raise
 
 
-def check_place() -> None:
+def check_no_event_loop() -> None:
     """Prepare for a blocking call: handle a fork, and raise RuntimeError if the call would block an event loop."""
     check_process()
     if problem := blocked_loop():

@@ -16,16 +16,16 @@ from typing import TYPE_CHECKING, TypeVar
 
 from hraft import limits
 from hraft.client import isolation
-from hraft.client.blocking_handles.forks import Inherited, check_process, living_objects
-from hraft.client.blocking_handles.methods import check_place
+from hraft.client.blocking_handles.forks import ForkAware, check_process, living_objects
+from hraft.client.blocking_handles.methods import check_no_event_loop
 from hraft.client.drivers import uwsgi
 from hraft.client.drivers.blocking import run
 from hraft.client.drivers.blocks import block_of, owning_block
 from hraft.client.errors import BadResponse, ClientError, Closed, Refused, Unavailable
 from hraft.client.mirrors.cache import REFRESH_SECONDS
-from hraft.client.mirrors.follower import Follower
-from hraft.client.mirrors.mirror import F, FollowerSlot, KeysHandle, MirrorHandle, SettingsHandle
-from hraft.client.mirrors.typed_follower import TypedFollower
+from hraft.client.mirrors.mirror import F, KeysHandle, MirrorHandle, SettingsHandle, SynchronizerSlot
+from hraft.client.mirrors.synchronizer import Synchronizer
+from hraft.client.mirrors.typed_synchronizer import TypedSynchronizer
 from hraft.client.routing.scope import FORKED, RELEASED, Scope
 
 if TYPE_CHECKING:
@@ -55,36 +55,36 @@ _POLL_INTERVAL_SECONDS = 1.0
 _POLL_TIMEOUT_SECONDS, _POLL_RETRY_SECONDS = 1.0, 10.0
 
 
-class BlockingSlot(FollowerSlot[F], Inherited):
-    """Holds the `Follower` that keeps a blocking mirror up to date, starts it, and makes reads wait for its first content.
+class BlockingSlot(SynchronizerSlot[F], ForkAware):
+    """Holds the `Synchronizer` that keeps a blocking mirror up to date, starts it, and makes reads wait for its first content.
 
-    The follower normally runs in a background thread. Where uWSGI allows no thread, reads poll instead: they load the keys in the
-    calling thread. After a fork, the child gets a new follower, which begins with the parent's content.
+    The synchronizer normally runs in a background thread. Where uWSGI allows no thread, reads poll instead: they load the keys in
+    the calling thread. After a fork, the child gets a new synchronizer, which begins with the parent's content.
     """
 
     def __init__(self, create: Callable[[], F]) -> None:
         super().__init__(create)
-        if self.follower.has_callback and uwsgi.lacks_threads() and _is_at_module_level():
+        if self.synchronizer.has_callback and uwsgi.lacks_threads() and _is_at_module_level():
             raise RuntimeError(
-                f"the mirror of {self.follower.display_prefix!r} cannot call on_change, because uWSGI runs no threads between "
-                "requests: set its option enable-threads"
+                f"the mirror of {self.synchronizer.display_prefix!r} cannot call on_change, because uWSGI runs no threads "
+                "between requests: set its option enable-threads"
             )
         self.has_block = False
         self._inherited_seconds = _INHERITED_SECONDS
         self._follow_forks()
 
     def renew(self) -> F:
-        """Replace the follower with a new one that is not started yet, and decide whether it can run in a thread."""
+        """Replace the synchronizer with a new one that is not started yet, and decide whether it can run in a thread."""
         #: Whether the application has read the mirror, so that further reads need not wait.
         self._is_read = False
         #: The deadline that all reads share while they wait for the mirror's first content. The first such read sets it.
         self._first_reading_deadline: float | None = None
         self._next_poll_at = self._next_cache_write_at = -inf
-        follower = super().renew()
+        synchronizer = super().renew()
         #: Whether each read polls for the keys, because uWSGI allows no background thread in this process. uWSGI does run threads
         #: during a request, so a mirror with `on_change` that is created in a request still gets a thread.
-        self.is_polling = uwsgi.will_fork() or (uwsgi.lacks_threads() and not follower.has_callback)
-        return follower
+        self.is_polling = uwsgi.will_fork() or (uwsgi.lacks_threads() and not synchronizer.has_callback)
+        return synchronizer
 
     def start(self, delay_seconds: float = 0.0) -> None:
         """Start the thread that loads the keys and follows their changes, unless this mirror polls.
@@ -93,23 +93,23 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         """
         self.keep_alive()
         if not self.is_polling:
-            self.follower.start(delay_seconds)
+            self.synchronizer.start(delay_seconds)
         elif uwsgi.will_fork():
             uwsgi.call_after_fork(_start_in_worker)
-            if self.follower.has_callback and self.follower.pairs is None:
+            if self.synchronizer.has_callback and self.synchronizer.pairs is None:
                 # Load the keys now, as the baseline for `on_change`. A worker can be forked much later, and its `on_change` must
                 # get all changes since the application was imported.
-                self._load(self.follower.scope.driver.seconds() + _POLL_TIMEOUT_SECONDS)
+                self._load(self.synchronizer.scope.driver.seconds() + _POLL_TIMEOUT_SECONDS)
 
     def _after_fork(self) -> None:
-        parent = self.follower
+        parent = self.synchronizer
         if parent.scope.reason is FORKED:
             had_no_thread = self.is_polling
-            follower = self.renew()
-            follower.inherit(parent)
+            synchronizer = self.renew()
+            synchronizer.inherit(parent)
             if had_no_thread:
                 self._inherited_seconds = _OLD_CONTENT_SECONDS
-                follower.has_old_content = follower.has_inherited
+                synchronizer.has_old_content = synchronizer.has_inherited
             # Do not start a mirror that the parent uses in a `with` block until the child reads it. Otherwise its `on_change`
             # would run in every process of a pool, even if the pool never uses the mirror.
             if not self.has_block:
@@ -117,7 +117,7 @@ class BlockingSlot(FollowerSlot[F], Inherited):
 
     @property
     def _scope(self) -> Scope:
-        return self.follower.scope
+        return self.synchronizer.scope
 
     def _move(self) -> None:
         """Reset the mirror when the pytest plugin switches clients to another node (see `isolation.Movable`).
@@ -125,86 +125,90 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         Normally the mirror then loads on its next read. A mirror with `on_change` that outlives single tests starts at once,
         because the application waits for its changes.
         """
-        follower = self.renew()
-        if follower.has_callback and isolation.is_lasting(self):
+        synchronizer = self.renew()
+        if synchronizer.has_callback and isolation.is_lasting(self):
             self.start()
             # Wait for the initial load, so that the test's first write is reported as a change.
-            run(follower.attempted.wait(limits.CLIENT_DEADLINE_SECONDS))
+            run(synchronizer.attempted.wait(limits.CLIENT_DEADLINE_SECONDS))
 
     def begun(self, timeout_seconds: float | None = None) -> F:
-        """Wait until the mirror has its first content, and return its follower.
+        """Wait until the mirror has its first content, and return its synchronizer.
 
         Without `timeout_seconds`, all reads share one deadline, so that each of them does not wait anew during an outage.
         """
         check_process()
-        follower = self.follower
+        synchronizer = self.synchronizer
         if self._is_read:
-            return follower
+            return synchronizer
         if self.is_polling:
             return self._poll(timeout_seconds)
-        if not follower.followers:
+        if not synchronizer.synchronizers:
             self.start()
-        if follower.has_inherited:
-            run(follower.attempted.wait(self._inherited_seconds))
+        if synchronizer.has_inherited:
+            run(synchronizer.attempted.wait(self._inherited_seconds))
             self._is_read = True
-            return follower
-        caller = follower.caller
+            return synchronizer
+        caller = synchronizer.caller
         began_at = caller.driver.seconds()
-        if not _wait_for_content(follower, began_at, self._content_deadline(began_at, timeout_seconds)):
-            return follower
+        if not _wait_for_content(synchronizer, began_at, self._content_deadline(began_at, timeout_seconds)):
+            return synchronizer
         self._is_read = True
         # Catch up before the first read, because an application that has just written a key expects to see its write. Skip this
         # during an outage, when no write can have succeeded.
-        if follower.has_read and not follower.is_cut_off(_FIRST_SYNC_SECONDS):
+        if synchronizer.has_read and not synchronizer.is_cut_off(_FIRST_SYNC_SECONDS):
             with suppress(ClientError):
-                _sync(follower, min(caller.deadline(_FIRST_SYNC_SECONDS), began_at + caller.timeouts.deadline_seconds))
-        return follower
+                _sync(synchronizer, min(caller.deadline(_FIRST_SYNC_SECONDS), began_at + caller.timeouts.deadline_seconds))
+        return synchronizer
 
     def _content_deadline(self, now: float, timeout_seconds: float | None) -> float:
         """Return the deadline until which a read waits for the mirror's first content."""
         if timeout_seconds is not None:
             return now + timeout_seconds
         if self._first_reading_deadline is None:
-            follower = self.follower
-            self._first_reading_deadline = now + min(follower.caller.timeouts.deadline_seconds, follower.start_timeout_seconds)
+            synchronizer = self.synchronizer
+            self._first_reading_deadline = now + min(
+                synchronizer.caller.timeouts.deadline_seconds, synchronizer.start_timeout_seconds
+            )
         return self._first_reading_deadline
 
     def _poll(self, timeout_seconds: float | None) -> F:
         """Implement `begun` for a mirror without a thread: load the keys in the calling thread if they are missing or old."""
-        follower = self.follower
-        now = follower.scope.driver.seconds()
+        synchronizer = self.synchronizer
+        now = synchronizer.scope.driver.seconds()
         deadline = -inf
-        if follower.pairs is None and follower.refusal is None:
+        if synchronizer.pairs is None and synchronizer.refusal is None:
             deadline = self._content_deadline(now, timeout_seconds)
         # Do not reload a mirror that has `on_change`, because a change would start a thread for that callback. The uWSGI workers
         # deliver the changes instead.
-        if now >= self._next_poll_at and (follower.pairs is None or not follower.has_callback):
+        if now >= self._next_poll_at and (synchronizer.pairs is None or not synchronizer.has_callback):
             deadline = max(deadline, now + _POLL_TIMEOUT_SECONDS)
-        if deadline > now and follower.scope.reason is None:
+        if deadline > now and synchronizer.scope.reason is None:
             self._load(deadline)
-        if follower.pairs is None:
-            follower.cache_tried.set()  # No thread is loading the cache file, so there is no need to wait for that.
-            _wait_for_content(follower, now, now)
-        return follower
+        if synchronizer.pairs is None:
+            synchronizer.cache_tried.set()  # No thread is loading the cache file, so there is no need to wait for that.
+            _wait_for_content(synchronizer, now, now)
+        return synchronizer
 
     def _load(self, deadline: float) -> None:
-        follower = self.follower
-        seconds = follower.scope.driver.seconds
-        earlier_pairs = follower.pairs
+        synchronizer = self.synchronizer
+        seconds = synchronizer.scope.driver.seconds
+        earlier_pairs = synchronizer.pairs
         self._next_poll_at = deadline  # Prevent a nested load: a log handler may read the mirror during this one.
         pause_seconds = _POLL_RETRY_SECONDS
         try:
             with uwsgi.forbidding_threads():
-                run(follower.load(deadline))
-            if follower.cache is not None and (follower.pairs != earlier_pairs or seconds() >= self._next_cache_write_at):
+                run(synchronizer.load(deadline))
+            if synchronizer.cache is not None and (synchronizer.pairs != earlier_pairs or seconds() >= self._next_cache_write_at):
                 self._next_cache_write_at = seconds() + REFRESH_SECONDS
-                follower.cache.write_here()
+                synchronizer.cache.write_here()
             pause_seconds = _POLL_INTERVAL_SECONDS
         except (Unavailable, Closed):
             pass  # The client has logged the outage.
         except (Refused, BadResponse) as error:
-            follower.refusal = error
-            follower.scope.log.write("warning", "the mirror of %r cannot read its keys: %s", follower.display_prefix, error)
+            synchronizer.refusal = error
+            synchronizer.scope.log.write(
+                "warning", "the mirror of %r cannot read its keys: %s", synchronizer.display_prefix, error
+            )
         self._next_poll_at = seconds() + pause_seconds
 
 
@@ -225,36 +229,36 @@ def _start_in_worker() -> None:
             slot.start()
 
 
-def _wait_for_content(follower: Follower, now: float, until: float) -> bool:
+def _wait_for_content(synchronizer: Synchronizer, now: float, until: float) -> bool:
     """Wait until the mirror has content or the time `until` has come, and return True if it has content.
 
     Return False if the application has closed the mirror before it had any content. In other cases without content, raise
     Unavailable, Refused or Closed.
     """
-    run(follower.attempted.wait(max(0.0, until - now)))
-    if follower.pairs is None and follower.cache is not None:
-        run(follower.cache_tried.wait(min(until - follower.scope.driver.seconds(), 0.0) + _CACHE_SECONDS))
-    if follower.pairs is not None:
+    run(synchronizer.attempted.wait(max(0.0, until - now)))
+    if synchronizer.pairs is None and synchronizer.cache is not None:
+        run(synchronizer.cache_tried.wait(min(until - synchronizer.scope.driver.seconds(), 0.0) + _CACHE_SECONDS))
+    if synchronizer.pairs is not None:
         return True
-    if follower.refusal is not None:
-        raise copy(follower.refusal)  # Raise a copy, or the traceback of the stored exception would grow with each read.
-    if follower.scope.reason is RELEASED:
+    if synchronizer.refusal is not None:
+        raise copy(synchronizer.refusal)  # Raise a copy, or the traceback of the stored exception would grow with each read.
+    if synchronizer.scope.reason is RELEASED:
         return False
-    follower.scope.check()
-    reason = follower.caller.last_error or "no response"
-    raise Unavailable(f"the mirror of {follower.display_prefix!r} has no content yet; last error: {reason}")
+    synchronizer.scope.check()
+    reason = synchronizer.caller.last_error or "no response"
+    raise Unavailable(f"the mirror of {synchronizer.display_prefix!r} has no content yet; last error: {reason}")
 
 
-def _sync(follower: Follower, deadline: float) -> None:
+def _sync(synchronizer: Synchronizer, deadline: float) -> None:
     """Bring a mirror up to date, and wait for that. Raises Unavailable after a timeout.
 
     The update runs in another thread, because an exception from a signal handler could leave the mirror half updated.
     """
     done: list[None] = []
-    driver = follower.scope.driver
-    driver.shielded(lambda: done.append(run(follower.sync(deadline))), deadline - driver.seconds() + _CONVERSION_SECONDS)
+    driver = synchronizer.scope.driver
+    driver.shielded(lambda: done.append(run(synchronizer.sync(deadline))), deadline - driver.seconds() + _CONVERSION_SECONDS)
     if not done:
-        raise Unavailable(f"the mirror of {follower.display_prefix!r} has not taken the keys in time")
+        raise Unavailable(f"the mirror of {synchronizer.display_prefix!r} has not taken the keys in time")
 
 
 @atexit.register
@@ -266,8 +270,8 @@ def _write_caches() -> None:
     for slot in living_objects():
         if not isinstance(slot, BlockingSlot) or slot.is_polling:  # A polling mirror writes its cache when it loads.
             continue
-        if slot.follower.cache is not None and slot.follower.scope.reason is None:
-            slot.follower.cache.write_here()
+        if slot.synchronizer.cache is not None and slot.synchronizer.scope.reason is None:
+            slot.synchronizer.cache.write_here()
 
 
 class _BlockingMirror(MirrorHandle[F]):
@@ -285,19 +289,19 @@ class _BlockingMirror(MirrorHandle[F]):
         """
         with suppress(ClientError):
             self._slot.begun()
-        return self._slot.follower.age_seconds
+        return self._slot.synchronizer.age_seconds
 
     def sync(self) -> None:
         """Wait until the mirror contains every write that was acknowledged before this call.
 
         Raises Unavailable, Refused or Closed.
         """
-        check_place()
-        caller = self._slot.follower.caller
+        check_no_event_loop()
+        caller = self._slot.synchronizer.caller
         deadline = caller.deadline()
-        follower = self._slot.begun(caller.timeouts.deadline_seconds)
+        synchronizer = self._slot.begun(caller.timeouts.deadline_seconds)
         with uwsgi.forbidding_threads(self._slot.is_polling):
-            _sync(follower, deadline)
+            _sync(synchronizer, deadline)
 
     def close(self) -> None:
         """Stop following changes. The mirror keeps its content, and can still be read.
@@ -305,17 +309,17 @@ class _BlockingMirror(MirrorHandle[F]):
         If the mirror's thread is applying a change, for example in a slow validator, this does not wait for it.
         """
         check_process()
-        self._slot.follower.close()
+        self._slot.synchronizer.close()
 
     def __enter__(self) -> Self:
         slot = self._slot
         slot.has_block = True
         try:
-            slot.follower.scope.end_with(block_of(self))
-            slot.begun(slot.follower.start_timeout_seconds).check_start()
+            slot.synchronizer.scope.end_with(block_of(self))
+            slot.begun(slot.synchronizer.start_timeout_seconds).check_start()
         except BaseException:
             # Stop the background work, and reset the mirror so that the application can retry with the same object.
-            if slot.follower.scope.reason is None:
+            if slot.synchronizer.scope.reason is None:
                 self.close()
                 slot.renew()
             raise
@@ -326,7 +330,7 @@ class _BlockingMirror(MirrorHandle[F]):
         self.close()
 
 
-class BlockingMirror(_BlockingMirror[Follower], KeysHandle):
+class BlockingMirror(_BlockingMirror[Synchronizer], KeysHandle):
     """A blocking Mirror, which a thread loads and keeps up to date. Any thread or event loop can read it.
 
     Until the mirror has loaded, reads wait for it, at most for the client's deadline. If that deadline passes without content,
@@ -337,5 +341,5 @@ class BlockingMirror(_BlockingMirror[Follower], KeysHandle):
     """
 
 
-class BlockingTypedMirror(_BlockingMirror[TypedFollower[T]], SettingsHandle[T]):
+class BlockingTypedMirror(_BlockingMirror[TypedSynchronizer[T]], SettingsHandle[T]):
     """A blocking TypedMirror. It loads its content like a BlockingMirror."""

@@ -7,7 +7,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING
 
-from hraft.client.blocking_handles.methods import Wrapper, blocking, check_place, ending, run_in
+from hraft.client.blocking_handles.methods import Wrapper, blocking, check_no_event_loop, ending, run_in
 from hraft.client.drivers.blocking import clean_up, run
 from hraft.client.drivers.blocks import block_of, owning_block
 from hraft.client.errors import ClientError
@@ -55,7 +55,7 @@ class BlockingLock(Wrapper[Lock], LockHandle):
 
     def acquire(self, timeout_seconds: float | None = None) -> Fence:
         """Wait for the lock. See `Lock.acquire`."""
-        check_place()
+        check_no_event_loop()
         return run_in(self._contender.new_scope(timeout_seconds), self._contender.acquire)
 
     @property
@@ -64,12 +64,12 @@ class BlockingLock(Wrapper[Lock], LockHandle):
         return BlockingLease(lambda: self._wrapped.lease)
 
     def __enter__(self) -> Fence:
-        check_place()
+        check_no_event_loop()
         return run_in(self._contender.new_block().end_with(block_of(self)), self._contender.enter)
 
     @owning_block
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        check_place()
+        check_no_event_loop()
         clean_up(self._contender.leave(has_failed=kind is not None))
 
 
@@ -84,12 +84,12 @@ class BlockingJobRun(Wrapper[JobRun], JobHandle):
     put = blocking(JobRun.put)
 
     def __enter__(self) -> bool:
-        check_place()
+        check_no_event_loop()
         return run_in(self._job.contender.new_block().end_with(block_of(self)), self._job.enter)
 
     @owning_block
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        check_place()
+        check_no_event_loop()
         clean_up(self._job.finish(has_succeeded=kind is None))
 
 
@@ -110,7 +110,7 @@ class BlockingElection(Wrapper[LeaderElection], ElectionHandle):
 
         Raises the same errors as `Lock.acquire`.
         """
-        check_place()
+        check_no_event_loop()
         return run_in(self._contender.new_scope(timeout_seconds), partial(self._campaign, value=value))
 
     def observe(self) -> _BlockingObservation:
@@ -125,7 +125,7 @@ class _BlockingObservation(ObservationHandle, Iterator["Incumbent | None"]):
     """A blocking Observation."""
 
     def __next__(self) -> Incumbent | None:
-        check_place()
+        check_no_event_loop()
         last = self._last
         try:
             return run(self._next())

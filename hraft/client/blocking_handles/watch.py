@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING
 
-from hraft.client.blocking_handles.forks import Inherited
-from hraft.client.blocking_handles.methods import Wrapper, blocked_loop, check_place
+from hraft.client.blocking_handles.forks import ForkAware
+from hraft.client.blocking_handles.methods import Wrapper, blocked_loop, check_no_event_loop
 from hraft.client.drivers.blocking import run
 from hraft.client.drivers.blocks import block_of, owning_block
 from hraft.client.results import Change
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 
-class BlockingWatch(Wrapper[Watch], Inherited, Iterator[Change]):
+class BlockingWatch(Wrapper[Watch], ForkAware, Iterator[Change]):
     """A blocking Watch, for `with` and `for`. `close` can be called in any thread.
 
     Without `since`, the watch reports the changes from the start of its `with` block. If it has no `with` block, it reports the
@@ -52,7 +52,7 @@ class BlockingWatch(Wrapper[Watch], Inherited, Iterator[Change]):
         self._stream.close()
 
     def __enter__(self) -> Self:
-        check_place()
+        check_no_event_loop()
         self._stream.scope.end_with(block_of(self))
         run(self._stream.begin())
         return self
@@ -62,7 +62,7 @@ class BlockingWatch(Wrapper[Watch], Inherited, Iterator[Change]):
         self._stream.close()
 
     def __next__(self) -> Change:
-        check_place()
+        check_no_event_loop()
         stream = self._stream
         stream.check_idle()
         taken_revision = stream.taken_revision

@@ -29,8 +29,8 @@ from hraft.client.drivers.interface import (
     NOT_HTTP,
     OWN_CONNECTION,
     BackgroundTask,
+    CancelToken,
     Disk,
-    Ending,
     NoResponse,
     NotSent,
     Patience,
@@ -160,7 +160,7 @@ class AsyncioDriver:
         headers: Mapping[str, str],
         body: bytes | None,
         timeout_seconds: float,
-        scope: Ending = ENDLESS,
+        scope: CancelToken = ENDLESS,
         patience: Patience | None = None,
     ) -> ResponseStream:
         loop = _loop_of_task()
@@ -221,7 +221,7 @@ class AsyncioDriver:
         except asyncio.TimeoutError as error:
             raise _stopped(waited_seconds if is_stopped else timeout_seconds) from error
         except aiohttp.ClientConnectorError as error:
-            if not self._files.offers_more_after(error.__cause__, context):
+            if not self._files.should_retry_with_all_curves(error.__cause__, context):
                 raise NotSent(reason_of(error.__cause__ or error)) from error
         except aiohttp.ClientResponseError as error:
             raise ResponseLost(NOT_HTTP) from error

@@ -46,8 +46,8 @@ from hraft.client.drivers.interface import (
     NOT_HTTP,
     OWN_CONNECTION,
     BackgroundTask,
+    CancelToken,
     Disk,
-    Ending,
     NoResponse,
     NoThread,
     NotSent,
@@ -248,7 +248,7 @@ class BlockingDriver:
         headers: Mapping[str, str],
         body: bytes | None,
         timeout_seconds: float,
-        scope: Ending = ENDLESS,
+        scope: CancelToken = ENDLESS,
         patience: Patience | None = None,
     ) -> ResponseStream:
         origin = "/".join(url.split("/", 3)[:3])
@@ -258,7 +258,7 @@ class BlockingDriver:
         idle = None if stays_open else self._idle_connection(pool_key)
         connection = idle or self._connect(scheme, netloc, timeout_seconds, scope, patience)
         if stays_open:
-            connection.response_class = _LastingResponse
+            connection.response_class = _LongLivedResponse
         stream = _ResponseStream(self, pool_key, connection)
         self._streams[id(stream)] = ref(stream)
         try:
@@ -304,7 +304,7 @@ class BlockingDriver:
         return None
 
     def _connect(
-        self, scheme: str, netloc: str, timeout_seconds: float, scope: Ending, patience: Patience | None
+        self, scheme: str, netloc: str, timeout_seconds: float, scope: CancelToken, patience: Patience | None
     ) -> http.client.HTTPConnection:
         seconds = min(CONNECT_TIMEOUT_SECONDS, timeout_seconds)
         connection = (
@@ -325,10 +325,12 @@ class BlockingDriver:
                     connection.sock = context.wrap_socket(
                         connection.sock, server_hostname=connection.host.rstrip("."), do_handshake_on_connect=False
                     )
-                    # `_patiently` turns handshake timeouts into NotSent. So from here on, a TimeoutError comes from the
-                    # application (a signal handler), and must not be treated as a network error.
+                    # `_call_with_extended_timeout` turns handshake timeouts into NotSent. So from here on, a TimeoutError comes
+                    # from the application (a signal handler), and must not be treated as a network error.
                     expires_at = inf
-                    handshake = partial(_patiently, connection.sock, connection.sock.do_handshake, patience, NotSent)
+                    handshake = partial(
+                        _call_with_extended_timeout, connection.sock, connection.sock.do_handshake, patience, NotSent
+                    )
                     _set_up(connection.sock, handshake, scope)
         except BaseException as error:
             _close(connection)
@@ -336,12 +338,12 @@ class BlockingDriver:
                 raise
             if isinstance(error, TimeoutError):
                 raise NotSent(CONNECT_TIMEOUT, has_timed_out=True) from error
-            if self._files.offers_more_after(error, context):
+            if self._files.should_retry_with_all_curves(error, context):
                 return self._connect(scheme, netloc, timeout_seconds, scope, patience)
             raise NotSent(reason_of(error)) from error
         return connection
 
-    def _open_socket(self, host: str, port: int, expires_at: float, scope: Ending) -> socket.socket:
+    def _open_socket(self, host: str, port: int, expires_at: float, scope: CancelToken) -> socket.socket:
         """Try the addresses of `host` in order, and return a socket for the first that accepts. Raises OSError."""
         lookup = self._lookups.get(host) or self._lookups.setdefault(host, _Lookup(host))
         if not lookup.wait(expires_at - self.seconds(), scope):
@@ -364,7 +366,7 @@ class BlockingDriver:
         raise error
 
 
-def _connected_socket(address: str, port: int, timeout_seconds: float, scope: Ending) -> socket.socket:
+def _connected_socket(address: str, port: int, timeout_seconds: float, scope: CancelToken) -> socket.socket:
     """Return a connected socket, like `socket.create_connection`, but make forks wait during `getaddrinfo`.
 
     `getaddrinfo` takes locks even for a numeric address, and a forked child must not inherit them while they are held.
@@ -381,7 +383,7 @@ def _connected_socket(address: str, port: int, timeout_seconds: float, scope: En
     return opened
 
 
-def _set_up(opened: socket.socket, step: Callable[[], object], scope: Ending) -> None:
+def _set_up(opened: socket.socket, step: Callable[[], object], scope: CancelToken) -> None:
     """Run `step`, which connects a new socket or performs its TLS handshake. If `scope` ends first, abort the step."""
 
     def stop() -> None:
@@ -400,7 +402,9 @@ def _set_up(opened: socket.socket, step: Callable[[], object], scope: Ending) ->
         raise NotSent(ENDED)
 
 
-def _patiently(opened: socket.socket, step: Callable[[], T], patience: Patience | None, kind: type[NoResponse]) -> T:
+def _call_with_extended_timeout(
+    opened: socket.socket, step: Callable[[], T], patience: Patience | None, kind: type[NoResponse]
+) -> T:
     """Call `step`, which blocks on the socket, and return its result.
 
     When the socket times out, `patience` returns how many more seconds to wait, and `step` is retried. If `patience` is None or
@@ -487,7 +491,7 @@ class _Lookup:
         for woken in self._waiting:
             woken.set()
 
-    def wait(self, timeout_seconds: float, scope: Ending) -> bool:
+    def wait(self, timeout_seconds: float, scope: CancelToken) -> bool:
         """Wait for the lookup, and return whether it has finished. The wait ends early at the timeout or when `scope` ends."""
         self._waiting.append(woken := _Latch())
         if not self._is_done:
@@ -539,8 +543,8 @@ def _is_network_error(error: BaseException, expires_at: float) -> bool:
 class _Response(http.client.HTTPResponse):
     """An HTTP response that applies a short socket timeout only to the wait for its first byte.
 
-    `_patiently` uses short timeouts, and retries after each one. A timeout in the middle of the headers would lose the part that
-    was already read, so the timeout is raised to `_HEADERS_SECONDS` once the first byte has arrived.
+    `_call_with_extended_timeout` uses short timeouts, and retries after each one. A timeout in the middle of the headers would
+    lose the part that was already read, so the timeout is raised to `_HEADERS_SECONDS` once the first byte has arrived.
     """
 
     #: A class-level default, because the finalizer reads `fp` even if a signal handler has interrupted the constructor.
@@ -557,7 +561,7 @@ class _Response(http.client.HTTPResponse):
         super().begin()
 
 
-class _LastingResponse(_Response):
+class _LongLivedResponse(_Response):
     def __init__(self, sock: socket.socket, *arguments: Any, **options: Any) -> None:
         super().__init__(sock, *arguments, **options)
         self.fp = io.BufferedReader(CheckedReader(self.fp.detach(), sock))
@@ -607,7 +611,7 @@ class _ResponseStream:
                 self._socket.recv(1)
                 raise
         with self._errors(lambda _: response_timeout(timeout_seconds), inf):
-            self._response = _patiently(self._socket, self.connection.getresponse, patience, ResponseLost)
+            self._response = _call_with_extended_timeout(self._socket, self.connection.getresponse, patience, ResponseLost)
         self.status = self._response.status
         self.headers = {name.lower(): value for name, value in self._response.headers.raw_items()}
 

@@ -64,7 +64,7 @@ class NoThread(RuntimeError):
     """A thread cannot be started, because the process has too many threads or the interpreter is shutting down."""
 
 
-class Ending(Protocol):
+class CancelToken(Protocol):
     """Lets a driver abort a request when the operation that sent it ends, for example because the client is closed.
 
     This is the part of `hraft.client.routing.scope.Scope` that drivers use.
@@ -76,14 +76,14 @@ class Ending(Protocol):
     def discard(self, stop: Callable[[], object]) -> None: ...
 
 
-class _Endless:
+class _NeverCancelled:
     def add(self, stop: Callable[[], object]) -> None:
         pass
 
     discard = add
 
 
-ENDLESS: Ending = _Endless()
+ENDLESS: CancelToken = _NeverCancelled()
 #: A callback that can extend a wait. The driver calls it when the wait reaches its timeout. It returns the number of seconds to
 #: keep waiting, or 0 to time out.
 Patience: TypeAlias = Callable[[], float]
@@ -195,7 +195,7 @@ class Driver(Protocol):
         headers: Mapping[str, str],
         body: bytes | None,
         timeout_seconds: float,
-        scope: Ending = ENDLESS,
+        scope: CancelToken = ENDLESS,
         patience: Patience | None = None,
     ) -> ResponseStream:
         """Send an HTTP request once, and return the response when its headers have arrived.

@@ -67,7 +67,7 @@ class TlsFiles:
                     raise
         return self._loaded[1]
 
-    def offers_more_after(self, error: BaseException | None, context: object) -> bool:
+    def should_retry_with_all_curves(self, error: BaseException | None, context: object) -> bool:
         """Return whether to retry a TLS handshake that failed with `error`, this time offering all elliptic curves.
 
         `context` is the SSL context of the failed handshake. It may have offered only P-256, and a proxy may need another curve.

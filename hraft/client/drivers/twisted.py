@@ -42,8 +42,8 @@ from hraft.client.drivers.interface import (
     OWN_CONNECTION,
     UNKNOWN_HOST,
     BackgroundTask,
+    CancelToken,
     Disk,
-    Ending,
     NoResponse,
     NotSent,
     Patience,
@@ -242,7 +242,7 @@ class TwistedDriver:
         headers: Mapping[str, str],
         body: bytes | None,
         timeout_seconds: float,
-        scope: Ending = ENDLESS,
+        scope: CancelToken = ENDLESS,
         patience: Patience | None = None,
     ) -> ResponseStream:
         runs_here = self._reactor.running and isInIOThread() if hasattr(self._reactor, "running") else True

@@ -7,22 +7,22 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 
 from hraft.client.errors import InvalidSettings
-from hraft.client.mirrors.follower import Follower, OnChange
-from hraft.client.mirrors.typed_follower import TypedFollower
+from hraft.client.mirrors.synchronizer import OnChange, Synchronizer
+from hraft.client.mirrors.typed_synchronizer import TypedSynchronizer
 from hraft.client.results import KeyValue
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
 T = TypeVar("T")
-F = TypeVar("F", bound=Follower)
+F = TypeVar("F", bound=Synchronizer)
 
 
-class FollowerSlot(Generic[F]):
-    """Holds the current `Follower` of a mirror, which is the object that keeps the mirror's keys up to date.
+class SynchronizerSlot(Generic[F]):
+    """Holds the current `Synchronizer` of a mirror, which is the object that keeps the mirror's keys up to date.
 
-    The follower is replaced after a fork, and by the pytest plugin. Thanks to this indirection, the application can keep using
-    the same mirror object.
+    The synchronizer is replaced after a fork, and by the pytest plugin. Thanks to this indirection, the application can keep
+    using the same mirror object.
     """
 
     def __init__(self, create: Callable[[], F]) -> None:
@@ -31,47 +31,47 @@ class FollowerSlot(Generic[F]):
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
-            f"cannot pickle the mirror of {self.follower.display_prefix!r}: pass its content instead, "
+            f"cannot pickle the mirror of {self.synchronizer.display_prefix!r}: pass its content instead, "
             "such as `mirror.value` or `dict(mirror)`"
         )
 
     def renew(self) -> F:
-        """Replace the follower with a new one that has not started yet, and return it.
+        """Replace the synchronizer with a new one that has not started yet, and return it.
 
-        A follower without an `on_change` callback or a cache file stops when this slot is garbage collected.
+        A synchronizer without an `on_change` callback or a cache file stops when this slot is garbage collected.
         """
-        follower = self.follower = self._create()
-        if not follower.is_noticed:
-            follower.scope.end_with(self)
-        return follower
+        synchronizer = self.synchronizer = self._create()
+        if not synchronizer.has_side_effects:
+            synchronizer.scope.end_with(self)
+        return synchronizer
 
     def begun(self) -> F:
-        """Return the follower to read the content from. A subclass may first wait for the content to load."""
-        return self.follower
+        """Return the synchronizer to read the content from. A subclass may first wait for the content to load."""
+        return self.synchronizer
 
     def keep_alive(self) -> None:
         """Make the client hold a reference to this slot, if the mirror has an `on_change` callback or a cache file.
 
         Such a mirror has effects even if it is never read, so it must keep running after the application drops its reference.
         """
-        if self.follower.is_noticed:
-            self.follower.scope.add(lambda: self)
+        if self.synchronizer.has_side_effects:
+            self.synchronizer.scope.add(lambda: self)
 
     async def enter(self) -> None:
         """Begin an `async with` block."""
-        await self.follower.begin()
+        await self.synchronizer.begin()
 
 
 class _Client(Protocol):
     def _mirror_slot(
         self, prefix: str | bytes, model: Any, on_change: OnChange | None, start_timeout_seconds: float, cache: str | None
-    ) -> FollowerSlot[Any]: ...
+    ) -> SynchronizerSlot[Any]: ...
 
 
 class MirrorHandle(Generic[F]):
     """The base class of all mirrors."""
 
-    _slot: FollowerSlot[F]
+    _slot: SynchronizerSlot[F]
 
     @property
     def revision(self) -> int:
@@ -82,10 +82,10 @@ class MirrorHandle(Generic[F]):
         return self._slot.begun().revision
 
     def __repr__(self) -> str:
-        return repr(self._slot.follower)
+        return repr(self._slot.synchronizer)
 
 
-class KeysHandle(MirrorHandle[Follower], Mapping[str, KeyValue]):
+class KeysHandle(MirrorHandle[Synchronizer], Mapping[str, KeyValue]):
     """The read methods of a mirror without a model: a mapping from key names to records."""
 
     __hash__ = object.__hash__
@@ -112,7 +112,7 @@ class KeysHandle(MirrorHandle[Follower], Mapping[str, KeyValue]):
         return self._slot.begun().sorted_content().values()
 
 
-class SettingsHandle(MirrorHandle[TypedFollower[T]]):
+class SettingsHandle(MirrorHandle[TypedSynchronizer[T]]):
     """The read-only properties of a mirror with a model."""
 
     @property
@@ -135,29 +135,29 @@ class _AsyncMirror(MirrorHandle[F]):
     @property
     def age_seconds(self) -> float:
         """The seconds since a node last confirmed that the mirror is current. Without changes, a node confirms it every 15 s."""
-        return self._slot.follower.age_seconds
+        return self._slot.synchronizer.age_seconds
 
     async def sync(self) -> None:
         """Wait until the mirror contains every write that was acknowledged before this call.
 
         This usually reads all keys again. Raises Unavailable, Refused, Closed.
         """
-        follower = self._slot.follower
-        await follower.sync(follower.caller.deadline())
+        synchronizer = self._slot.synchronizer
+        await synchronizer.sync(synchronizer.caller.deadline())
 
     def close(self) -> None:
         """Stop updating the mirror. Its last content remains readable."""
-        self._slot.follower.close()
+        self._slot.synchronizer.close()
 
     async def __aenter__(self) -> Self:
         await self._slot.enter()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        await self._slot.follower.end()
+        await self._slot.synchronizer.end()
 
 
-class Mirror(_AsyncMirror[Follower], KeysHandle):
+class Mirror(_AsyncMirror[Synchronizer], KeysHandle):
     """A live copy of all keys with a prefix. Reading it is as fast as reading a dict, and needs no node.
 
         async with client.mirror("flags/") as flags:
@@ -182,7 +182,7 @@ class Mirror(_AsyncMirror[Follower], KeysHandle):
         self._slot = client._mirror_slot(prefix, None, on_change, start_timeout_seconds, cache)
 
 
-class TypedMirror(_AsyncMirror[TypedFollower[T]], SettingsHandle[T]):
+class TypedMirror(_AsyncMirror[TypedSynchronizer[T]], SettingsHandle[T]):
     """Live settings: the keys with a prefix as an instance of a model.
 
         async with client.mirror("web/", model=Settings) as settings:

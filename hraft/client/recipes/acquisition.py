@@ -55,7 +55,7 @@ class _ThreadLocks(threading.local):
 _thread_locks = _ThreadLocks()
 
 
-class Terms(Struct, frozen=True):
+class AcquisitionOptions(Struct, frozen=True):
     """The parameters of an acquisition: which lock to acquire, and what to store in the client's key in the lock's queue."""
 
     #: The name of the lock, quoted for log and error messages.
@@ -76,7 +76,7 @@ class Acquisition:
     The acquisition and its lease share one `Scope` (a cancellation scope), so ending either of them also ends the other.
     """
 
-    def __init__(self, client: ScopedCalls, scope: Scope, terms: Terms) -> None:
+    def __init__(self, client: ScopedCalls, scope: Scope, terms: AcquisitionOptions) -> None:
         self._client = client
         self._terms = terms
         self.scope = scope
@@ -138,7 +138,7 @@ class Acquisition:
         if has_waited := entry.must_wait:
             if scope.driver.seconds() >= scope.timeout_at:
                 raise LockTimeout
-            scope.driver.start(partial(self._say_waiting, waiting, _thread_locks.leases(terms.prefix)))
+            scope.driver.start(partial(self._log_holder, waiting, _thread_locks.leases(terms.prefix)))
             if scope.timeout_at < inf:
                 # Another client is ahead, so a timeout must raise LockTimeout, even during an outage. Therefore the calls get no
                 # timeout of their own, and `_time_out` ends the wait.
@@ -152,7 +152,7 @@ class Acquisition:
         if scope.driver.is_blocking:
             _thread_locks.add(lease, terms.prefix)
         if has_waited and terms.describe is not None:
-            scope.driver.start(partial(self._say_since, fence, lease, terms.describe()))
+            scope.driver.start(partial(self._store_held_since, fence, lease, terms.describe()))
         return fence, lease
 
     async def release(self) -> None:
@@ -164,7 +164,7 @@ class Acquisition:
         # If the process was paused, the lease can have expired without the background renewal having noticed yet. Such a late
         # release only logs a warning. It calls no `on_lost` callback, because a callback might acquire the lock again, or cancel
         # the code that follows the release.
-        is_late = self.fence is not None and self.scope.reason is None and lease.is_here and lease.remaining_seconds <= 0
+        is_late = self.fence is not None and self.scope.reason is None and lease.is_own_process and lease.remaining_seconds <= 0
         await lease.revoke()
         if is_late:
             self.scope.log.write("warning", "lost the lock %s before its release: its lease had run out", self._terms.name)
@@ -209,7 +209,7 @@ class Acquisition:
 
     # --- reporting the holder --------------------------------------------------------------------
 
-    async def _say_since(self, fence: Fence, lease: LeaseKeeper, holder: LockHolder) -> None:
+    async def _store_held_since(self, fence: Fence, lease: LeaseKeeper, holder: LockHolder) -> None:
         """After a wait for the lock, update the lock key with the time of the acquisition. This is only for display."""
         await self.scope.pause(_BRIEF_SECONDS)
         if lease.is_held:
@@ -217,7 +217,7 @@ class Acquisition:
                 put = Put(fence.key, write_holder(holder, self._terms.limit), lease.id)
                 await self._client.txn(_is_held(fence, lease), [put])
 
-    async def _say_waiting(self, waiting: Scope, own_leases: list[ref[LeaseKeeper]]) -> None:
+    async def _log_holder(self, waiting: Scope, own_leases: list[ref[LeaseKeeper]]) -> None:
         """Log who holds the lock, if the wait lasts longer than a moment.
 
         `own_leases` are the leases with which the waiting thread has acquired this lock before. They reveal a thread that waits

@@ -10,13 +10,13 @@ from contextvars import ContextVar, Token
 from hraft.client.routing.scope import Scope
 
 
-class User:
+class TaskIdentity:
     """The identity of a caller: a thread, a greenlet, an asyncio task or a Twisted coroutine.
 
     The identity is stored in a context variable, because each of these callers has its own context.
     """
 
-    _token: Token[User]
+    _token: Token[TaskIdentity]
 
     def __init__(self, creator: object) -> None:
         self.name = object()
@@ -26,7 +26,7 @@ class User:
         #: using the object.
         self.refused_for: Scope | None = None
 
-    def works_for(self, other: User | None) -> bool:
+    def works_for(self, other: TaskIdentity | None) -> bool:
         return other is not None and other.name in (self.name, self.creator)
 
     def delegate(self) -> None:
@@ -34,34 +34,34 @@ class User:
         _user.set(self)
 
     @staticmethod
-    def present() -> User:
-        """Return the `User` of the calling thread or task, and create it if necessary."""
-        user = _user.get(None) or User(None)
+    def present() -> TaskIdentity:
+        """Return the `TaskIdentity` of the calling thread or task, and create it if necessary."""
+        user = _user.get(None) or TaskIdentity(None)
         try:
             # `reset` fails in a new task that has only inherited the variable from its creator. That task then gets its own
-            # `User`.
+            # `TaskIdentity`.
             _user.reset(user._token)
         except (AttributeError, ValueError, RuntimeError) as error:
             # `reset` is written in C, so its errors have a single traceback frame. An exception with more frames comes from a
             # signal handler, and must propagate.
             if error.__traceback__ and error.__traceback__.tb_next:
                 raise
-            user = User(user.name)
+            user = TaskIdentity(user.name)
         user._token = _user.set(user)
         return user
 
 
-_user: ContextVar[User] = ContextVar("hraft user")
+_user: ContextVar[TaskIdentity] = ContextVar("hraft user")
 
 
 class Claims:
     """Grants exclusive use of an object. The first scope that calls `take` has the claim until that scope ends."""
 
     def __init__(self) -> None:
-        self._claims: dict[Scope, User] = {}
+        self._claims: dict[Scope, TaskIdentity] = {}
 
     @property
-    def first(self) -> tuple[Scope, User] | tuple[None, None]:
+    def first(self) -> tuple[Scope, TaskIdentity] | tuple[None, None]:
         """The scope and the user that have the claim, or (None, None) if the claim is free."""
         for scope, user in self._claims.copy().items():
             if scope.reason is None:
@@ -69,7 +69,7 @@ class Claims:
             self._claims.pop(scope, None)
         return None, None
 
-    def take(self, scope: Scope, user: User) -> bool:
+    def take(self, scope: Scope, user: TaskIdentity) -> bool:
         """Try to take the claim for `scope`, and return whether that succeeded. If `scope` has ended, raise its `reason`."""
         self._claims[scope] = user
         if self.first[0] is scope:

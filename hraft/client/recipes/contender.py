@@ -19,8 +19,8 @@ from typing import TypeVar, cast
 from hraft import limits
 from hraft.client.calls import Calls, ScopedCalls, calls_of
 from hraft.client.errors import LockLost
-from hraft.client.recipes.acquisition import Acquisition, Terms
-from hraft.client.recipes.claims import Claims, User
+from hraft.client.recipes.acquisition import Acquisition, AcquisitionOptions
+from hraft.client.recipes.claims import Claims, TaskIdentity
 from hraft.client.recipes.lease_keeper import LeaseKeeper
 from hraft.client.recipes.lock_queue import first_holder, queue_prefix, read_queue
 from hraft.client.results import TxnResult
@@ -173,7 +173,7 @@ class Contender:
         """
         refuse_timedelta(timeout_seconds, "timeout_seconds")
         block, in_block = self._blocks.first
-        scope = (block if block and User.present().works_for(in_block) else self.calls.scope).child()
+        scope = (block if block and TaskIdentity.present().works_for(in_block) else self.calls.scope).child()
         if timeout_seconds is True:  # The caller probably means `blocking=True`, as in `threading.Lock.acquire`.
             scope.log.write("warning", "acquire(True) waits for one second; pass no argument to wait for the lock")
         seconds = self._timeout_seconds if timeout_seconds is None else timeout_seconds
@@ -182,7 +182,7 @@ class Contender:
 
     async def acquire(self, scope: Scope, value: bytes = b"") -> Fence:
         """Wait for the lock in a scope from `new_scope`. See `Lock.acquire`."""
-        terms = Terms(self.display_name, self.prefix, self._ttl_seconds, self.limit, self.describe, value, self.tell)
+        terms = AcquisitionOptions(self.display_name, self.prefix, self._ttl_seconds, self.limit, self.describe, value, self.tell)
         acquisition = Acquisition(self.calls, scope, terms)
         try:
             await self._claim(acquisition)
@@ -190,7 +190,7 @@ class Contender:
             # The `on_lost` callbacks run in another thread. Let that thread act for the caller, so that a callback can acquire
             # the lock again for the caller's `with` block.
             if scope.driver.is_blocking:
-                lease.on_lost(User.present().delegate)
+                lease.on_lost(TaskIdentity.present().delegate)
             lost = "lost the lock %s: its lease has ended, or its key was deleted"
             lease.on_lost(partial(scope.log.write, "warning", lost, terms.name))
             for callback in tuple(self._callbacks):
@@ -203,7 +203,7 @@ class Contender:
 
     async def _claim(self, acquisition: Acquisition) -> None:
         """Make `acquisition` the current acquisition. Raises RuntimeError if this lock object is already in use."""
-        user, (_, in_block), earlier = User.present(), self._blocks.first, self.acquisition
+        user, (_, in_block), earlier = TaskIdentity.present(), self._blocks.first, self.acquisition
         if in_block is None or user.works_for(in_block):
             if earlier is not None and earlier.fence is not None and not earlier.is_held:
                 await earlier.release()
@@ -214,11 +214,11 @@ class Contender:
         raise self._in_use()
 
     @property
-    def _claimed(self) -> tuple[Scope | None, User | None]:
+    def _claimed(self) -> tuple[Scope | None, TaskIdentity | None]:
         block = self._blocks.first
         return self._acquisitions.first if block[0] is None else block
 
-    def _has_refused(self, user: User) -> bool:
+    def _has_refused(self, user: TaskIdentity) -> bool:
         """Return whether `user`, which calls `release`, has had its `acquire` rejected because this object was in use.
 
         Such a release, typically in a `finally` clause, must not release the lock of another task. The object may have passed to
@@ -242,7 +242,7 @@ class Contender:
 
     async def release(self) -> None:
         """Release the lock, unless the caller's own `acquire` was rejected because another task or thread uses this object."""
-        if self._has_refused(User.present()):
+        if self._has_refused(TaskIdentity.present()):
             text = "the lock %s is not released, because another task or thread uses its object"
             self.calls.scope.log.write("warning", text, self.display_name)
         else:
@@ -268,7 +268,7 @@ class Contender:
     def new_block(self) -> Scope:
         """Return the scope for a `with` block."""
         block, in_block = self._blocks.first
-        if block is not None and self.acquisition is None and in_block is User.present():
+        if block is not None and self.acquisition is None and in_block is TaskIdentity.present():
             block.end(ABANDONED)  # The application has ended its previous block with `release` instead of `__exit__`.
         return self.new_scope()
 
@@ -279,7 +279,7 @@ class Contender:
     async def begin_block(self, block: Scope, begin: Callable[[], Awaitable[T]]) -> T:
         """Begin a `with` block, and return the result of `begin()`. Raises RuntimeError if this lock object is in use."""
         try:
-            if not self._blocks.take(block, User.present()):
+            if not self._blocks.take(block, TaskIdentity.present()):
                 raise self._in_use()
             return await begin()
         except BaseException:

@@ -70,14 +70,14 @@ class LeaseKeeper:
         if self.remaining_seconds <= 0:
             self._was_seen_expired = True
             return False
-        return self.is_here and self.scope.reason is None and self._is_of_this_cluster()
+        return self.is_own_process and self.scope.reason is None and self._is_of_this_cluster()
 
     @property
     def _display_name(self) -> str:
         return f"the lease {self.id}" if self.key is None else f"the lock with the key {self.key!r}"
 
     @property
-    def is_here(self) -> bool:
+    def is_own_process(self) -> bool:
         """Whether this is the process that obtained the lease, and not a forked child."""
         return self._process_id == os.getpid()
 
@@ -157,7 +157,7 @@ class LeaseKeeper:
 
         If the loop is cancelled or fails, it is restarted. So the holder either keeps the lease or is notified of its loss.
         """
-        if not self.is_here:
+        if not self.is_own_process:
             return
         try:
             await self._renew_until_end()
@@ -214,7 +214,7 @@ class LeaseKeeper:
 
     async def revoke(self, within_seconds: float = _REVOKE_TIMEOUT_SECONDS) -> None:
         """End the lease and delete its keys. Without a response in `within_seconds`, keep retrying in the background."""
-        if self._is_revoked or not self.is_here or self._client.scope.reason is not None:
+        if self._is_revoked or not self.is_own_process or self._client.scope.reason is not None:
             self.end()
             return
         try:
@@ -262,7 +262,7 @@ class LeaseKeeper:
     async def _try_to_revoke(self, calls: Calls, within_seconds: float | None = None) -> bool:
         """Try to revoke the lease. Return False if the caller must retry."""
         try:
-            if self.is_here and self._is_of_this_cluster():
+            if self.is_own_process and self._is_of_this_cluster():
                 await calls.revoke(self.id, within_seconds)
         except ClientError as error:
             if not isinstance(error, Refused) or error.status >= 500:

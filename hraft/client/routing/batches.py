@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from hraft.client.drivers.interface import Latch, NoResponse, NoThread, NotSent, ResponseLost, response_timeout
 from hraft.client.errors import BadResponse
-from hraft.client.routing.hedges import Overtaken
+from hraft.client.routing.hedges import HedgeWon
 from hraft.client.routing.scope import Scope
 from hraft.client.wire.messages import Request, Response, problem_document
 from hraft.limits import BATCH_PATHS_BYTES
@@ -147,7 +147,7 @@ class Batches:
         self._shared_statuses = (401, 421) if has_login else (421,)
         self._exchange = exchange
         #: The `Caller` uses batching (`send`) only while more calls than this are in progress.
-        self.alone_count: float = _ALONE_THREADS_COUNT if driver.is_blocking else _ALONE_COUNT
+        self.batching_threshold: float = _ALONE_THREADS_COUNT if driver.is_blocking else _ALONE_COUNT
         self._open: dict[_Kind, _Batch] = {}
         #: The addresses whose last batch has succeeded.
         self._proven: set[str] = set()
@@ -169,7 +169,7 @@ class Batches:
         # The response came from a duplicate of the batch (a hedge), which was sent to another node.
         if response is not None and response.url != url:
             late = ResponseLost(response_timeout(self._driver.seconds() - began_at), has_timed_out=True)
-            raise Overtaken(late, response, began_at)
+            raise HedgeWon(late, response, began_at)
         if response is not None and response.status != 413:
             return response
         # Resend the request on its own: the batch has returned either no response for it, or status 413. For a write, 413 means
@@ -310,12 +310,12 @@ class Batches:
             scope = scope.child(is_background=True)
         try:
             response = await self._exchange(url, request, max(silences), max(durations), scope)
-        except Overtaken as overtaken:
+        except HedgeWon as overtaken:
             response = overtaken.response
         if 300 <= response.status < 400:
             raise BadResponse(f"it has the status {response.status}")
         if response.status >= 400:
-            return dict.fromkeys(requests, response) if self._holds_for_each(response) else {}
+            return dict.fromkeys(requests, response) if self._applies_to_each_request(response) else {}
         found = read_batch(response, len(requests))
         self._proven.add(url)
         responses = {}
@@ -335,7 +335,7 @@ class Batches:
             self._large_paths, self._large_until = set(), now + _LARGE_VALUES_SECONDS
         self._large_paths.add(path)
 
-    def _holds_for_each(self, refusal: Response) -> bool:
+    def _applies_to_each_request(self, refusal: Response) -> bool:
         """Return whether an error response to a whole batch should be passed on to each of its requests.
 
         False means that the address does not accept batches, and that nothing was executed. Batching is then disabled for the

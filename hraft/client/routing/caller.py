@@ -26,11 +26,11 @@ from hraft.client.errors import BadResponse, ClientError, OutcomeUnknown, Refuse
 from hraft.client.routing.batches import Batches
 from hraft.client.routing.cluster_loss import ClusterLoss
 from hraft.client.routing.clusters import SPLIT_BRAIN, TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
-from hraft.client.routing.endpoints import CLIENT_MEMBER_CHECK_SECONDS, EndpointList, Round, Way
+from hraft.client.routing.endpoints import CLIENT_MEMBER_CHECK_SECONDS, EndpointList, Round, Route
 from hraft.client.routing.event_log import EventLog
-from hraft.client.routing.hedges import Hedge, Overtaken
+from hraft.client.routing.hedges import Hedge, HedgeWon
 from hraft.client.routing.key_paths import KeyPaths
-from hraft.client.routing.outcomes import Verdict, classify, is_from_stranger, is_page, is_result_of_all_attempts
+from hraft.client.routing.outcomes import Verdict, classify, is_foreign_response, is_html_page, is_result_of_all_attempts
 from hraft.client.routing.own_writes import OwnWrites
 from hraft.client.routing.probes import ANONYMOUS, Probes, Wait
 from hraft.client.routing.scope import Scope
@@ -270,7 +270,7 @@ class Caller:
         The request times out if nothing arrives for `silence_seconds` while other nodes are responsive, or after
         `timeout_seconds` in total.
 
-        Raises NotSent, ResponseLost or BadResponse. Raises `Overtaken` if the request failed, but a duplicate that was sent in
+        Raises NotSent, ResponseLost or BadResponse. Raises `HedgeWon` if the request failed, but a duplicate that was sent in
         parallel (a hedge, see `hedges.py`) succeeded.
         """
         deadline, credentials, scope = self.driver.seconds() + timeout_seconds, self.credentials, scope or self.scope
@@ -331,7 +331,7 @@ class Caller:
         if request.cluster is not None:
             headers[_HEADER] = request.cluster
         now = self.driver.seconds()
-        until = deadline if scope.is_background else self.timeouts.end_of_patience(now, deadline)
+        until = deadline if scope.is_background else self.timeouts.abandon_time(now, deadline)
         wait = Wait(self.probes, url, now, silence_seconds, until, request, scope.is_background, hedge)
         # The driver calls `patience` when the response is late, to ask how much longer to wait. If it is None, the driver limits
         # the connection handshake with a short timeout of its own.
@@ -344,7 +344,7 @@ class Caller:
         # A node that was slow to send the headers will be slow to send the body, so allow as much time for each piece of the
         # body.
         silence_seconds = max(silence_seconds, wait.responded())
-        if request.is_streamed and stream.status == 200 and not is_page(stream.headers):
+        if request.is_streamed and stream.status == 200 and not is_html_page(stream.headers):
             return Response(url, stream.status, stream.headers, stream=stream)
         pieces, size_bytes = [], 0
         try:
@@ -483,7 +483,7 @@ class _Call:
 
     # --- one attempt -----------------------------------------------------------------------------
 
-    async def _attempt(self, ways: Round, way: Way) -> tuple[Verdict, Response | None]:
+    async def _attempt(self, ways: Round, way: Route) -> tuple[Verdict, Response | None]:
         """Send the request to the node `way.url`, and report the result to `ways`, which picks the next node.
 
         Return the verdict and the response. The response is None if no valid response arrived.
@@ -501,7 +501,7 @@ class _Call:
             request = replace(request, query=f"{request.query}&redirect" if request.query else "redirect")
         self._strangers.discard(way.url)
         try:
-            if len(caller.calls_in_progress) > caller.batches.alone_count:
+            if len(caller.calls_in_progress) > caller.batches.batching_threshold:
                 response = await caller.batches.send(
                     self, way.url, (request, silence_seconds, longest_seconds), self._deadline, self._scope
                 )
@@ -509,7 +509,7 @@ class _Call:
                     self._has_unknown_outcome, response = True, replace(response, had_unknown_outcome=False)
             else:
                 response = await caller.key_paths.send(way.url, request, silence_seconds, longest_seconds, self._scope)
-        except Overtaken as overtaken:
+        except HedgeWon as overtaken:
             self._no_response(ways, way.url, overtaken.error, sent_at)
             response, sent_at = overtaken.response, overtaken.sent_at
             ways.switch(response.url)
@@ -524,7 +524,7 @@ class _Call:
         if response.cluster != caller.endpoints.cluster and await self._stays_with_own_cluster(response):
             verdict = self._avoid_other_cluster(ways, response)
         elif response.cluster is not None and caller.own_writes.missing_in(response.cluster) is not None:
-            verdict, response = await self._judge_unchecked(ways, response, response.cluster, silence_seconds)
+            verdict, response = await self._classify_unverified(ways, response, response.cluster, silence_seconds)
         else:
             verdict = self._judge(ways, response)
         if verdict is Verdict.FINAL:
@@ -623,8 +623,8 @@ class _Call:
         """Classify a response, and report the result to `ways`. `Verdict.REDIRECT` means that the leader is tried next."""
         endpoints, request, url = self._caller.endpoints, self._request, response.url
         problem, cluster = problem_document(response) if response.status >= 400 else {}, response.cluster
-        if cluster is None and is_from_stranger(response, problem):
-            return self._avoid_stranger(ways, response)
+        if cluster is None and is_foreign_response(response, problem):
+            return self._skip_foreign_server(ways, response)
         self._refusals.clear()
         # The node has stopped serving because of a split brain. Skip it, and do not let the client switch to its cluster.
         if problem.get("code") == SPLIT_BRAIN:
@@ -676,7 +676,7 @@ class _Call:
         # Compare again: a concurrent call may have switched the client to the response's cluster during the wait.
         return not is_lost and response.cluster != endpoints.cluster
 
-    async def _judge_unchecked(
+    async def _classify_unverified(
         self, ways: Round, response: Response, cluster: str, silence_seconds: float
     ) -> tuple[Verdict, Response]:
         """Classify a response from a cluster that may be missing writes of this client.
@@ -750,7 +750,7 @@ class _Call:
         is_not_done = response.status >= 400 and problem_document(response).get("code") in (WRONG_CLUSTER, SPLIT_BRAIN)
         return Verdict.RETRY if is_not_done else Verdict.UNKNOWN
 
-    def _avoid_stranger(self, ways: Round, response: Response) -> Verdict:
+    def _skip_foreign_server(self, ways: Round, response: Response) -> Verdict:
         """Handle a response that comes from a proxy or some other server, and not from hraft.
 
         Normally the call moves on to another endpoint. The response is final only if all endpoints return such responses, and

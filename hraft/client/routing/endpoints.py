@@ -40,7 +40,7 @@ _LONGEST_REDIRECT_PAUSE_SECONDS = 3600.0
 FREQUENT_WRITES_COUNT, _FREQUENT_WRITES_SECONDS = 8, 10.0
 
 
-class Way(Struct, frozen=True):
+class Route(Struct, frozen=True):
     """The target of one attempt. With `may_redirect`, the node is asked to redirect a write to the leader, not forward it."""
 
     url: str
@@ -291,8 +291,8 @@ class Round:
     def __init__(self, endpoints: EndpointList, is_write: bool, may_redirect: bool = False) -> None:
         self._endpoints = endpoints
         url = (is_write and endpoints.leader) or endpoints.in_order()[0]
-        self._way = Way(url, may_redirect and endpoints.follows_leader)
-        self._next: Way | None = self._way
+        self._way = Route(url, may_redirect and endpoints.follows_leader)
+        self._next: Route | None = self._way
         #: The nodes already tried in this round. A node that has redirected at the client's request is removed again, because it
         #: can still forward the request.
         self._tried: set[str] = set()
@@ -301,12 +301,12 @@ class Round:
         #: Whether the redirect target is tried only after all other nodes.
         self._postponed = False
 
-    def next(self) -> Way | None:
+    def next(self) -> Route | None:
         """Return the next node to try, or None at the end of the round."""
         way, self._next = self._next, None
         if way is None:
             last = (self._reported,) if self._postponed and self._reported else ()
-            way = next((Way(url) for url in (*self._endpoints.in_order(), *last) if url not in self._tried), None)
+            way = next((Route(url) for url in (*self._endpoints.in_order(), *last) if url not in self._tried), None)
         if way is not None:
             self._way = way
             self._tried.add(way.url)
@@ -329,7 +329,7 @@ class Round:
 
         The next call of `served`, `failed` or `redirected` then applies to `url`.
         """
-        self._way = Way(url)
+        self._way = Route(url)
 
     def repeat(self) -> None:
         """Make `next` return the current node again."""
@@ -352,7 +352,7 @@ class Round:
         self._postponed = url in self._tried or not endpoints.follows_leader
         endpoints.leader = None
         if not self._postponed:
-            self._next = Way(url, way.may_redirect)
+            self._next = Route(url, way.may_redirect)
         return not self._postponed
 
     @property

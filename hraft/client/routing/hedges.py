@@ -17,7 +17,7 @@ from hraft.client.routing.scope import Scope
 from hraft.client.wire.messages import Response, problem_document
 
 
-class Overtaken(NoResponse):
+class HedgeWon(NoResponse):
     """Raised when a request has failed with `error`, but a duplicate of it (its hedge) has succeeded.
 
     `response` is the response to the duplicate, possibly from another node. `sent_at` is when the duplicate was sent.
@@ -58,7 +58,7 @@ class Hedge:
             self._ended = ended
 
     async def take_over(self, error: NoResponse, deadline: float) -> None:
-        """Wait for the duplicate request after the original has failed with `error`. Raise `Overtaken` if it succeeds.
+        """Wait for the duplicate request after the original has failed with `error`. Raise `HedgeWon` if it succeeds.
 
         Return normally if no duplicate was sent, if it fails, or at `deadline`. Waiting is better than retrying, because the
         duplicate has a head start.
@@ -66,7 +66,7 @@ class Hedge:
         if self._ended is not None:
             await self._scope.pause(deadline - self._scope.driver.seconds(), self._ended)
         if self.response is not None:
-            raise Overtaken(error, self.response, self._sent_at)
+            raise HedgeWon(error, self.response, self._sent_at)
 
     async def _run(self, url: str, ended: Latch) -> None:
         with suppress(ClientError):

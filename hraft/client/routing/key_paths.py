@@ -18,7 +18,7 @@ import msgspec
 from hraft.client.drivers.interface import NotSent
 from hraft.client.errors import OutcomeUnknown
 from hraft.client.routing.batches import Exchange, batch_request, read_batch
-from hraft.client.routing.outcomes import is_from_stranger
+from hraft.client.routing.outcomes import is_foreign_response
 from hraft.client.routing.scope import Scope
 from hraft.client.wire.encoding import quoted_key
 from hraft.client.wire.messages import Request, Response, problem_document
@@ -69,7 +69,7 @@ class KeyPaths:
             self._intact.add((url, _shape(key)))
             return await exchange(request)
         is_changed = code in ("key_not_found", "bad_key", "forbidden") or (code == "not_found" and b".." in key.split(b"/"))
-        if not is_changed and test.status >= 400 and not is_from_stranger(test, problem):
+        if not is_changed and test.status >= 400 and not is_foreign_response(test, problem):
             return test  # A failed login or an outage. The real request would get the same error.
 
         batch = batch_request([request], request.cluster)
@@ -78,7 +78,7 @@ class KeyPaths:
         response = await exchange(batch)
         if is_changed and response.status in (400, 403, 404, 405, 413):
             return _refusal(url, key, f"a batch is refused with status {response.status}")
-        if response.status >= 300 or is_from_stranger(response, {}):
+        if response.status >= 300 or is_foreign_response(response, {}):
             return response
         [response] = read_batch(response, 1)
         if response.status == 413 and problem_document(response).get("code") == "response_too_large":

@@ -61,7 +61,7 @@ def is_result_of_all_attempts(request: Request, response: Response) -> bool:
     return has_session and str(problem_document(response).get("code")) in _RESULTS_OF_THE_STORE
 
 
-def is_from_stranger(response: Response, problem: dict[str, Any]) -> bool:
+def is_foreign_response(response: Response, problem: dict[str, Any]) -> bool:
     """Return whether an otherwise final response comes from a proxy or some other server, and not from the hraft API."""
     if response.cluster is not None or "code" in problem or response.stream is not None:
         return False
@@ -69,10 +69,10 @@ def is_from_stranger(response: Response, problem: dict[str, Any]) -> bool:
         return False
     # A missing cluster header is not enough evidence: nodes of earlier releases do not send it, and some proxies strip it. So a
     # successful response is accepted unless it is HTML.
-    return response.status >= 300 or is_page(response.headers)
+    return response.status >= 300 or is_html_page(response.headers)
 
 
-def is_page(headers: Mapping[str, str]) -> bool:
+def is_html_page(headers: Mapping[str, str]) -> bool:
     """Return whether a response is an HTML page, such as a proxy's maintenance page."""
     return headers.get("content-type", "").startswith("text/html")
 

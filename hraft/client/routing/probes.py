@@ -206,8 +206,8 @@ class Wait:
         "_deadline",
         "_hedge",
         "_is_background",
-        "_look_at",
         "_own",
+        "_poll_due_at",
         "_probe_at",
         "_probes",
         "_request",
@@ -238,21 +238,21 @@ class Wait:
         self._deadline = deadline
         self._own: list[_Probe] = []
         #: When the next probe, and the next call of `more_seconds`, are due.
-        self._probe_at = self._look_at = sent_at + silence_seconds
+        self._probe_at = self._poll_due_at = sent_at + silence_seconds
 
     def more_seconds(self) -> float:
         """Return the seconds to keep waiting for the response before calling this again, or 0 to abandon the attempt."""
         probes, now = self._probes, self._probes.scope.driver.seconds()
         if now >= self._deadline - 0.001 or probes.scope.reason is not None:
             return 0.0
-        if self._look_at == self._sent_at + self._silence_seconds:
+        if self._poll_due_at == self._sent_at + self._silence_seconds:
             probes.on_late(self._url, self._silence_seconds)
-        late_seconds, lag_seconds = now - self._sent_at - self._silence_seconds, now - self._look_at
+        late_seconds, lag_seconds = now - self._sent_at - self._silence_seconds, now - self._poll_due_at
         if self._hedge is not None and self._hedge.response is not None:
             probes.endpoints.prefer(self._hedge.response.url)
             return 0.0
         if self._is_hedged(now):
-            return self._look_again(now, late_seconds / 2)
+            return self._schedule_poll(now, late_seconds / 2)
         for probe in self._own:
             if probe.wins_at <= now or (probe.is_full and probe.url != self._url and self._takes_full_node(now)):
                 probes.endpoints.prefer(probe.url)
@@ -264,13 +264,13 @@ class Wait:
                 self._probe_if_due(now, self._probe_at)
         except NoThread:
             return 0.0
-        return self._look_again(now, late_seconds / 2)
+        return self._schedule_poll(now, late_seconds / 2)
 
-    def _look_again(self, now: float, wanted_seconds: float) -> float:
+    def _schedule_poll(self, now: float, wanted_seconds: float) -> float:
         if self._hedge is not None:
             wanted_seconds = min(wanted_seconds, (self._deadline - now) * _LOOK_SHARE)
         seconds = min(max(wanted_seconds, _FIRST_LOOK_SECONDS), _LAST_LOOK_SECONDS, self._deadline - now)
-        self._look_at = now + seconds
+        self._poll_due_at = now + seconds
         return seconds
 
     def responded(self) -> float:

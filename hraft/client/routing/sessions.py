@@ -23,7 +23,7 @@ from hraft.client.drivers.interface import Latch
 from hraft.client.errors import ClientError, LeaseNotFound, OutcomeUnknown, Unavailable
 from hraft.client.routing.caller import Caller
 from hraft.client.routing.clusters import WRONG_CLUSTER, has_ids, has_same_ids
-from hraft.client.routing.outcomes import is_from_stranger, is_result_of_all_attempts
+from hraft.client.routing.outcomes import is_foreign_response, is_result_of_all_attempts
 from hraft.client.routing.scope import Scope
 from hraft.client.wire.encoding import read_session
 from hraft.client.wire.messages import IDEMPOTENCY_KEY, Request, Response, error_from, problem_document
@@ -156,7 +156,7 @@ class Sessions:
         empty = replace(keyed, method="POST", path="/v1/txn", query="", headers=(key,), body=_NOTHING)
         with suppress(ClientError):
             probe = await self._caller.call(empty, deadline, scope=scope)
-            if probe.status == 200 and not is_from_stranger(probe, {}):
+            if probe.status == 200 and not is_foreign_response(probe, {}):
                 return replace(refusal, had_unknown_outcome=False)
             if problem_document(probe).get("code") == "serial_reused":
                 response = await self._caller.call(keyed, deadline, scope=scope)

@@ -26,7 +26,7 @@ CLIENT_RETRY_LAST_SECONDS = 1.0
 #: The backoff for a node at its connection limit stops growing after this many passes over the nodes.
 _BUSY_ROUNDS_COUNT = 4
 #: Close to the deadline of a call, an attempt may use only this fraction of its time if no node responds at all. The rest is left
-#: for further attempts; see `Timeouts.end_of_patience`.
+#: for further attempts; see `Timeouts.abandon_time`.
 _PATIENT_SHARE = 0.35
 
 
@@ -51,7 +51,7 @@ class Timeouts(Struct, frozen=True):
             if seconds != seconds:
                 raise ValueError(f"{name} must be a number of seconds, and not nan")
 
-    def end_of_patience(self, now: float, until: float) -> float:
+    def abandon_time(self, now: float, until: float) -> float:
         """Return the time at which to abandon an attempt if neither its node nor any probed node responds.
 
         Normally this is `until`, the time at which the attempt times out. If the deadline of the call is close, the attempt is

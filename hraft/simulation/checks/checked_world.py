@@ -5,27 +5,27 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from hraft.raft.types import Save
+from hraft.simulation.checks.coverage_points import CoveragePoints
 from hraft.simulation.checks.disk_check import DiskChecks
-from hraft.simulation.checks.marks import Marks
-from hraft.simulation.checks.safety import MessageChecks, SafetyChecks, StaleAges, StaleReads
+from hraft.simulation.checks.safety import MessageChecks, SafetyChecks, StaleAgeChecks, StaleReadChecks
 from hraft.simulation.machine.node import Application, Observer, SimulatedNode
-from hraft.simulation.machine.shape import Shape
 from hraft.simulation.machine.world import World
+from hraft.simulation.machine.world_config import WorldConfig
 
 
 class CheckedWorld(World):
     """A simulation with all safety checks, which also counts the coverage points that it reaches."""
 
-    def __init__(self, shape: Shape, application: Application | None = None) -> None:
+    def __init__(self, shape: WorldConfig, application: Application | None = None) -> None:
         super().__init__(shape, application)
-        self.marks = Marks()
+        self.marks = CoveragePoints()
         self.disks = DiskChecks()
         self.messages = MessageChecks(self.nodes, self.disks)
         self.safety = SafetyChecks(self.nodes, self.disks, self.messages, self.marks)
         self.committed_log = self.safety.committed_log
         self.pending_faults = PendingFaults()
-        ages = StaleAges(self.clock, shape.election_timeout_seconds)
-        self.observers += [self.marks, self.disks, self.messages, self.safety, StaleReads(), ages, self.pending_faults]
+        ages = StaleAgeChecks(self.clock, shape.election_timeout_seconds)
+        self.observers += [self.marks, self.disks, self.messages, self.safety, StaleReadChecks(), ages, self.pending_faults]
 
 
 class PendingFaults(Observer):

@@ -18,8 +18,8 @@ from hraft.raft.codec import new_entry
 from hraft.raft.types import ORIGIN, EntryId, EntryKind, HardState, Save, Snapshot
 from hraft.simulation.machine.disk import PowerCut, SimulatedDisk
 from hraft.simulation.machine.node import CLUSTER_ID, Observer, SimulatedNode, cut_before_sync
-from hraft.simulation.machine.shape import Shape
 from hraft.simulation.machine.trace import Violation
+from hraft.simulation.machine.world_config import WorldConfig
 from hraft.storage.storage import Recovered, Storage
 
 _KEPT_TERMS_COUNT = 2_000
@@ -292,7 +292,7 @@ def _lose_everything(low: int, high: int) -> int:
 # --- torn writes ------------------------------------------------------------------------------------
 
 
-def check_torn_save(disk: SimulatedDisk, cluster_id: str, shape: Shape, random: Random) -> None:
+def check_torn_save(disk: SimulatedDisk, cluster_id: str, shape: WorldConfig, random: Random) -> None:
     """Check that the storage recovers from a torn (partly written) log batch. Raises Violation.
 
     The check works on a copy of `disk`:

@@ -13,7 +13,7 @@ from typing import Any, Final
 from hraft.errors import ChangeRefused
 from hraft.node.health import STATE_DIFFERS
 from hraft.peers.interface import ChunkEnvelope
-from hraft.raft.invariants import Facts, check_state, check_step, facts
+from hraft.raft.invariants import StateSummary, check_state, check_step, summarize_state
 from hraft.raft.quorum import is_majority
 from hraft.raft.state import RaftState
 from hraft.raft.types import (
@@ -35,8 +35,8 @@ from hraft.raft.types import (
     Snapshot,
     TimeoutNow,
 )
+from hraft.simulation.checks.coverage_points import CoveragePoints
 from hraft.simulation.checks.disk_check import DiskChecks
-from hraft.simulation.checks.marks import Marks
 from hraft.simulation.machine.node import Observer, SimulatedNode
 from hraft.simulation.machine.process import DelayedCall, VirtualClock
 from hraft.simulation.machine.trace import Violation
@@ -268,7 +268,7 @@ class _Checked:
 
     state: RaftState
     base_index: int
-    facts: Facts | None = None
+    facts: StateSummary | None = None
     fingerprint: tuple[object, ...] = ()
     entries: list[Entry] = field(default_factory=list)
     commit_index: int = 0
@@ -278,13 +278,15 @@ class _Checked:
 
 
 #: Byte strings that identify commands that need feature level 1. A node at level 0 must never apply such a command.
-_LATER: Final = (b'"only_live":true', b'"user_set"', b'"user_remove"')
+_LEVEL_1_MARKERS: Final = (b'"only_live":true', b'"user_set"', b'"user_remove"')
 
 
 class SafetyChecks(Observer):
     """Checks Raft's five safety properties (Figure 3.2), the invariants of `hraft.raft`, and the membership change rules."""
 
-    def __init__(self, nodes: dict[str, SimulatedNode], disks: DiskChecks, messages: MessageChecks, marks: Marks) -> None:
+    def __init__(
+        self, nodes: dict[str, SimulatedNode], disks: DiskChecks, messages: MessageChecks, marks: CoveragePoints
+    ) -> None:
         self._nodes = nodes
         self._disks = disks
         self._messages = messages
@@ -295,7 +297,7 @@ class SafetyChecks(Observer):
     # --- nodes -----------------------------------------------------------------------------------
 
     def applied(self, node: SimulatedNode, index: int, command: bytes, result: Any) -> None:
-        if node.feature_level == 0 and any(each in command for each in _LATER):
+        if node.feature_level == 0 and any(each in command for each in _LEVEL_1_MARKERS):
             raise Violation("a node gets only commands that it supports", f"{node.node_id} gets {command!r}")
         self.committed_log.applied(node.node_id, index, command, result)
 
@@ -333,7 +335,7 @@ class SafetyChecks(Observer):
         last.fingerprint = fingerprint
         try:
             check_state(state)
-            now = facts(state)
+            now = summarize_state(state)
             if last.facts is not None:
                 check_step(last.facts, now)
         except InvariantBroken as broken:
@@ -495,7 +497,7 @@ def _fingerprint(state: RaftState) -> tuple[object, ...]:
     )
 
 
-class StaleReads(Observer):
+class StaleReadChecks(Observer):
     """Checks that a restarted node serves stale reads only after it has reapplied the entries that it had applied before.
 
     A stale read may return old values, but it must not miss keys that the same node has already returned.
@@ -532,7 +534,7 @@ def _may_miss_keys(node: SimulatedNode, applied_index: int, served_index: int) -
     return log.last_index < served_index or any(entry.kind is EntryKind.COMMAND for entry in missing)
 
 
-class StaleAges(Observer):
+class StaleAgeChecks(Observer):
     """Checks the age that a node reports for stale reads: the real age of its state may be at most an election timeout higher."""
 
     def __init__(self, clock: VirtualClock, election_timeout_seconds: float) -> None:

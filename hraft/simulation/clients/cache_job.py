@@ -11,8 +11,8 @@ from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.mirror import Mirror, TypedMirror
 from hraft.simulation.clients.history import DATA
 from hraft.simulation.clients.jobs import cancelled_after
+from hraft.simulation.clients.oracle import COUNTERS
 from hraft.simulation.clients.program import Program
-from hraft.simulation.clients.truth import COUNTERS
 from hraft.simulation.machine.trace import Violation
 
 _RULE = "a mirror with a cache only shows states that existed, from that of its file on"
@@ -33,7 +33,7 @@ async def cache(program: Program, random: Random) -> None:
     client, world = program.client, program.world
     path = random.choice((_PLAIN, _TYPED))
     mirror = client.mirror(DATA, cache=path) if path == _PLAIN else client.mirror(DATA, model=_Settings, cache=path)
-    follower = mirror._slot.follower
+    follower = mirror._slot.synchronizer
     assert follower.cache is not None
     position = world.truth.cached_position(follower.cache.path)
     with suppress(InvalidSettings), cancelled_after(program, random.choice((None, None, None, 0.03, 2.0))):

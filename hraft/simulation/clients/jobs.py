@@ -27,9 +27,9 @@ from hraft.client.errors import (
 )
 from hraft.client.transactions import Compare, Get, Increment, Operation, Put, Txn
 from hraft.simulation.clients.history import DATA
+from hraft.simulation.clients.oracle import COUNTERS, TO_DELETE, VALUES
 from hraft.simulation.clients.program import Program
-from hraft.simulation.clients.progress import Copy
-from hraft.simulation.clients.truth import COUNTERS, DOOMED, VALUES
+from hraft.simulation.clients.progress import ChangeConsumer
 from hraft.simulation.machine.trace import Violation
 
 _READ_RULE = "a read shows a state of its time"
@@ -152,7 +152,7 @@ async def _transact(program: Program, random: Random) -> None:
 
 async def _create_and_delete(program: Program, random: Random) -> None:
     client, deletion = program.client, program.world.truth.new_write(program.name)
-    key = b"%s%05d" % (DOOMED, deletion.number)
+    key = b"%s%05d" % (TO_DELETE, deletion.number)
     with program.write() as write:
         await client.put(key, str(write.number))
     delete = random.choice((client.delete, client.delete_prefix, lambda start: client.delete_range(start, start + b"\0")))
@@ -162,8 +162,8 @@ async def _create_and_delete(program: Program, random: Random) -> None:
 
 
 @contextmanager
-def _following(program: Program, what: str, position: int) -> Iterator[Copy]:
-    copy = Copy(what, position)
+def _following(program: Program, what: str, position: int) -> Iterator[ChangeConsumer]:
+    copy = ChangeConsumer(what, position)
     program.progress.copies.append(copy)
     try:
         yield copy

@@ -16,8 +16,8 @@ from hraft.client.results import KeyValue
 from hraft.client.transactions import Compare, Delete, Fence, Get, Increment, Operation, Put, Txn
 from hraft.simulation.clients.history import DATA
 from hraft.simulation.clients.jobs import EXPECTED_ERRORS, cancelled_after, tolerating
+from hraft.simulation.clients.oracle import COUNTERS, GUARDED, VALUES
 from hraft.simulation.clients.program import Program
-from hraft.simulation.clients.truth import COUNTERS, GUARDED, VALUES
 from hraft.simulation.machine.trace import Violation
 
 _LEVELS: tuple[Level, ...] = ("linearizable", "lease", "stale")

@@ -20,7 +20,7 @@ FAULT_KINDS = (
 )
 #: Faults during which the cluster is still reachable, if the client finds a working route. They are chosen twice as often as
 #: other faults, and usually last long.
-_DETOURS = ("stale_names", "refusing_proxy", "silent_proxy", "failing_proxy", "forget", "busy")
+_AVOIDABLE_FAULTS = ("stale_names", "refusing_proxy", "silent_proxy", "failing_proxy", "forget", "busy")
 #: Pairs of faults that are injected together, because their combination is the interesting case.
 _PAIRS = (
     # A lost response leaves the outcome of a write unknown, and the second fault makes the cluster refuse the retry.
@@ -57,7 +57,7 @@ _JOB_FOR_FAULT = {"full_store": "once", "forget": "flood", "restore": "mirror"}
 #: - "one": the address of one node.
 #: - "balancer": a load balancer, whose address the nodes also advertise as their own.
 #: - "hidden": a load balancer in front of nodes that clients cannot reach directly.
-WAYS = ("all", "one", "balancer", "hidden")
+ENDPOINT_MODES = ("all", "one", "balancer", "hidden")
 
 
 class Fault(NamedTuple):
@@ -112,13 +112,13 @@ def draw_plan(seed: int) -> Plan:
     """
     chance = Random(f"{seed}/plan")
     nodes_count = chance.choice((1, 3, 3, 3, 3, 3, 5))
-    groups = [("kill",), *chance.sample([*((kind,) for kind in FAULT_KINDS + _DETOURS), *_PAIRS], chance.randint(2, 4))]
+    groups = [("kill",), *chance.sample([*((kind,) for kind in FAULT_KINDS + _AVOIDABLE_FAULTS), *_PAIRS], chance.randint(2, 4))]
     faults = []
     for burst_at_seconds in BURSTS_AT_SECONDS:
         for group in chance.choices(groups, k=chance.randint(2, 3)):
             at_seconds, program = burst_at_seconds + chance.uniform(0, 3), chance.randrange(PROGRAMS_COUNT)
             for kind in group:
-                is_long = chance.random() < (0.7 if kind in _DETOURS else 0.3)
+                is_long = chance.random() < (0.7 if kind in _AVOIDABLE_FAULTS else 0.3)
                 seconds = chance.uniform(10, 40) if is_long else chance.uniform(0.5, 6)
                 node = None if chance.random() < 0.4 else chance.randrange(nodes_count)
                 faults.append(Fault(round(at_seconds, 1), kind, round(seconds, 1), node, program))
@@ -130,7 +130,7 @@ def draw_plan(seed: int) -> Plan:
     return Plan(
         seed=seed,
         nodes_count=nodes_count,
-        way=chance.choices(WAYS, (3, 1, 1, 1))[0],
+        way=chance.choices(ENDPOINT_MODES, (3, 1, 1, 1))[0],
         faults=tuple(sorted(faults, key=lambda fault: fault.at_seconds)),
         jobs=tuple(job for job in jobs if chance.random() < 0.7),
         request_seconds=Random(f"{seed}/costs").choices((0.0, 0.0002, 0.001), (8, 1, 1))[0],

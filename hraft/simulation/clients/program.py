@@ -11,17 +11,17 @@ from contextlib import contextmanager
 from typing import Any
 
 from hraft.client.credentials import Credentials
-from hraft.client.drivers.interface import ENDLESS, Ending, NotSent, Patience, ResponseLost
+from hraft.client.drivers.interface import ENDLESS, CancelToken, NotSent, Patience, ResponseLost
 from hraft.client.errors import OutcomeUnknown, Unavailable
 from hraft.client.recipes.contender import Contender
 from hraft.client.recipes.lease_keeper import LeaseKeeper
 from hraft.client.recipes.leases import Lease
 from hraft.client.routing.scope import RELEASED
 from hraft.client.wire.messages import Request, Response
-from hraft.simulation.clients.calm import Calm
+from hraft.simulation.clients.healthy_periods import HealthyPeriods
+from hraft.simulation.clients.oracle import Write
 from hraft.simulation.clients.progress import Call, Progress, Waiter
 from hraft.simulation.clients.routes import BALANCER
-from hraft.simulation.clients.truth import Write
 from hraft.simulation.clients.world import ClientWorld
 from hraft.simulation.hosting.client_driver import SimulatedClient, SimulatedDriver
 from hraft.simulation.hosting.event_loop import EventLoop
@@ -43,7 +43,7 @@ class Program:
         hosts = {"all": list(world.nodes), "one": [chance.choice(list(world.nodes))]}.get(world.plan.way, [BALANCER])
         self.loop = EventLoop(world.clock, world.report_error)
         self._driver = _Driver(world, self.loop, name)
-        self.progress = Progress(world, name, Calm(world, name, hosts, self._driver.waits_in_vain))
+        self.progress = Progress(world, name, HealthyPeriods(world, name, hosts, self._driver.waits_on_dead_connection))
         self.endpoints = [f"{host}:11000" for host in hosts]
         self.client = SimulatedClient(
             self._driver,
@@ -54,9 +54,9 @@ class Program:
         )
         self.client._caller.log.is_enabled = False
         self._call = self.client._caller.call
-        self.client._caller.call = self._judged_call  # type: ignore[method-assign]
+        self.client._caller.call = self._checked_call  # type: ignore[method-assign]
         batches = self.client._caller.batches
-        self._together, batches._together = batches._together, self._counted_together  # type: ignore[method-assign,assignment]
+        self._together, batches._together = batches._together, self._counted_batch_attempt  # type: ignore[method-assign,assignment]
         sessions = "" if self._is_idempotent else ", no session"
         world.tell(f"{name} has {', '.join(hosts)}: deadline {self._deadline_seconds} s, ttl {self.ttl_seconds} s{sessions}")
 
@@ -76,14 +76,14 @@ class Program:
         """Check the outcome of the single write call in the `with` block.
 
         The call must include the `number` of the yielded `Write`, so that its effect can be recognized in the store. The key
-        prefixes at the top of `truth.py` describe how.
+        prefixes at the top of `oracle.py` describe how.
         """
         write, began_at_seconds = write or self.world.truth.new_write(self.name), self.now_seconds
         try:
             with self.world.truth.outcome_of(write):
                 yield write
         except (Unavailable, OutcomeUnknown) as error:
-            # `_judged_call` can miss this failure, because the write may have timed out while it waited for its session, without
+            # `_checked_call` can miss this failure, because the write may have timed out while it waited for its session, without
             # sending a request.
             if self._is_idempotent:
                 self.progress.call_failed(f"write {write.number}", began_at_seconds, self._deadline_seconds, error, False)
@@ -126,7 +126,7 @@ class Program:
         self.world.truth.claim(self.name, lease, began_at_seconds, lock, limit)
         lease.on_lost(lost)
 
-    async def _judged_call(self, request: Request, deadline: float | None = None, **options: Any) -> Response:
+    async def _checked_call(self, request: Request, deadline: float | None = None, **options: Any) -> Response:
         call, task = Call(f"{request.method} {request.path}", self.now_seconds), asyncio.current_task()
         given_seconds = self._deadline_seconds if deadline is None else deadline - self.now_seconds
         self.progress.calls.append(call)
@@ -151,7 +151,7 @@ class Program:
         self.world.marks["a call got past a failing proxy to a busy node"] += call.has_met_failing_proxy and is_busy
         return response
 
-    async def _counted_together(self, *arguments: Any) -> Response | None:
+    async def _counted_batch_attempt(self, *arguments: Any) -> Response | None:
         """Send an attempt as part of a batch, and add it to the request count of the current call.
 
         `_Driver.send` cannot attribute the attempt to the call, because a different task sends the batch.
@@ -183,7 +183,7 @@ class _Driver(SimulatedDriver):
     def tell(self, text: str) -> None:
         self._world.tell(text)
 
-    def waits_in_vain(self) -> bool:
+    def waits_on_dead_connection(self) -> bool:
         """Return whether the client is waiting for response data on a connection that was silently dropped."""
         connections = (stream._connection for stream in self._streams)
         return any(each.is_forgotten or each not in self._world.servers.connections for each in connections)
@@ -195,7 +195,7 @@ class _Driver(SimulatedDriver):
         headers: Mapping[str, str],
         body: bytes | None,
         timeout_seconds: float,
-        scope: Ending = ENDLESS,
+        scope: CancelToken = ENDLESS,
         patience: Patience | None = None,
     ) -> Any:
         """Send a request, and record its outcome in the current task's `Call` and in the coverage points."""

@@ -1,7 +1,7 @@
 """Liveness checks: while the cluster is usable, calls succeed, locks are acquired and kept, and watches catch up.
 
-The checks apply during healthy periods, in which the cluster is usable for the client (see `calm.py`). Some faults continue
-during a healthy period, because a client that is stuck would go unnoticed if every fault ended soon.
+The checks apply during healthy periods, in which the cluster is usable for the client (see `healthy_periods.py`). Some faults
+continue during a healthy period, because a client that is stuck would go unnoticed if every fault ended soon.
 
 - A call with a deadline above 4 s does not fail if one healthy period covered three quarters of its deadline. This also holds if
   each response takes 0.8 s, provided that no node is unresponsive. With a deadline of 30 s, it also holds under overload.
@@ -21,7 +21,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from hraft.client.errors import Unavailable
-from hraft.simulation.clients.calm import Calm
+from hraft.simulation.clients.healthy_periods import HealthyPeriods
 from hraft.simulation.clients.plan import FAULT_KINDS
 from hraft.simulation.clients.world import ClientWorld
 from hraft.simulation.machine.trace import Violation
@@ -58,7 +58,7 @@ class Call:
 
 
 @dataclass(eq=False, slots=True)
-class Copy:
+class ChangeConsumer:
     """A watch or a mirror. `position` is the index in `History.states` of the last state that it has shown."""
 
     what: str
@@ -81,9 +81,9 @@ class Waiter:
 class Progress:
     """Checks that one client makes progress while the cluster is usable. Call `observe` several times a second."""
 
-    def __init__(self, world: ClientWorld, name: str, calm: Calm) -> None:
+    def __init__(self, world: ClientWorld, name: str, calm: HealthyPeriods) -> None:
         self.calls: list[Call] = []
-        self.copies: list[Copy] = []
+        self.copies: list[ChangeConsumer] = []
         self.waiters: list[Waiter] = []
         #: The finish times of the `client.once` jobs that have succeeded, but whose checkpoint is not yet written to the store.
         self.unmarked_since_seconds: list[float] = []
@@ -97,14 +97,14 @@ class Progress:
         calm.observe()
         for call in self.calls:
             if calm.plain.longest_seconds(call.began_at_seconds, now) > CALL_SECONDS:
-                self._broken("no call outlasts a long calm", f"{call.what} since {call.began_at_seconds:.3f}")
+                self._report_violation("no call outlasts a long calm", f"{call.what} since {call.began_at_seconds:.3f}")
         for since_seconds in self.unmarked_since_seconds:
             if calm.with_room.longest_seconds(since_seconds, now) > CALL_SECONDS:
-                self._broken("a finished job is marked in a calm", f"it has ended at {since_seconds:.3f}")
+                self._report_violation("a finished job is marked in a calm", f"it has ended at {since_seconds:.3f}")
         for copy in self.lagging():
             lacking = self._world.history.states[copy.position + 1]
             if calm.plain.longest_seconds(lacking.at_seconds, now) > CATCH_UP_SECONDS:
-                self._broken("a copy catches up in a calm", f"{copy.what} lacks revision {lacking.revision}")
+                self._report_violation("a copy catches up in a calm", f"{copy.what} lacks revision {lacking.revision}")
         for waiter in self.waiters:
             self._observe_waiter(waiter)
 
@@ -118,14 +118,14 @@ class Progress:
             calm.prompt.longest_seconds(since_seconds, now) > WAKE_UP_SECONDS
             or calm.plain.longest_seconds(since_seconds, now) > CATCH_UP_SECONDS
         ):
-            self._broken("a waiter gets a free lock in a calm", f"{waiter.what} is free since {since_seconds:.3f}")
+            self._report_violation("a waiter gets a free lock in a calm", f"{waiter.what} is free since {since_seconds:.3f}")
 
     def is_prompt_since(self, begin_seconds: float) -> bool:
         """Return whether the cluster has been usable ever since `begin_seconds`, with no fault delaying or refusing requests."""
         self._calm.observe()
         return self._calm.prompt.is_unbroken_since(begin_seconds) and not self._world.active.has_any(*FAULT_KINDS)
 
-    def lagging(self) -> list[Copy]:
+    def lagging(self) -> list[ChangeConsumer]:
         """Return the watches and mirrors that do not show the current state of the store."""
         states = self._world.history.states
         return [copy for copy in self.copies if states[copy.position].records != states[-1].records]
@@ -147,7 +147,7 @@ class Progress:
         # violation if the cluster was usable during the whole call.
         is_all_calm = is_single and isinstance(error, Unavailable) and calm.plain.is_unbroken_since(began_at_seconds)
         if given_seconds > SHORT_DEADLINE_SECONDS and (is_all_calm or calm_seconds >= CALM_SHARE * given_seconds):
-            self._broken("a call succeeds in a calm", f"{what} since {began_at_seconds:.3f}: {error!r}")
+            self._report_violation("a call succeeds in a calm", f"{what} since {began_at_seconds:.3f}: {error!r}")
 
     def call_ended(self, call: Call) -> None:
         """Check that a finished call, successful or not, has not sent too many requests to overloaded nodes."""
@@ -159,7 +159,7 @@ class Progress:
             world.marks["a call was repeated under overload"] += call.requests_count > 1
             if call.requests_count > REQUESTS_COUNT:
                 detail = f"{call.what} since {call.began_at_seconds:.3f} has sent {call.requests_count} requests"
-                self._broken("retries do not multiply an overload", detail)
+                self._report_violation("retries do not multiply an overload", detail)
 
     def lease_lost(self, what: str, began_at_seconds: float, ttl_seconds: float) -> None:
         """Report a violation if the client has lost a lease although the cluster was usable for long enough to renew it.
@@ -170,7 +170,7 @@ class Progress:
             return
         # The client has two thirds of the ttl to complete a renewal.
         if self._calm.seconds_since(self._world.clock.now - ttl_seconds) >= ttl_seconds * 2 / 3:
-            self._broken("a lease is kept in a calm", f"{what} with a ttl of {ttl_seconds:g} s")
+            self._report_violation("a lease is kept in a calm", f"{what} with a ttl of {ttl_seconds:g} s")
 
-    def _broken(self, rule: str, detail: str) -> None:
+    def _report_violation(self, rule: str, detail: str) -> None:
         self._world.report(Violation(rule, f"{self._name}: {detail}"))

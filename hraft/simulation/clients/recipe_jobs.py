@@ -9,13 +9,13 @@ from random import Random
 from hraft.client.errors import ClientError
 from hraft.client.transactions import Compare, Fence, Put
 from hraft.simulation.clients.jobs import cancelled_after, tolerating
+from hraft.simulation.clients.oracle import CANDIDATES, GUARDED, VALUES
 from hraft.simulation.clients.plan import JOBS_SECONDS
 from hraft.simulation.clients.program import Program
-from hraft.simulation.clients.truth import CANDIDATES, GUARDED, VALUES
 from hraft.simulation.machine.trace import Violation
 
 _PERIOD_SECONDS = 10
-_PATIENCES_SECONDS = (None, None, None, 0.02, 4.0)
+_CANCEL_AFTER_SECONDS = (None, None, None, 0.02, 4.0)
 #: The number of holders of the "wide" semaphore. With more than four holders, the client uses different requests to join the
 #: semaphore's queue.
 _WIDE_LIMIT = 5
@@ -29,7 +29,7 @@ class _JobFailed(Exception):
 async def lease(program: Program, random: Random) -> None:
     """Hold a lease for a while, usually with a key attached to it."""
     client, began_at_seconds = program.client, program.now_seconds
-    with cancelled_after(program, random.choice(_PATIENCES_SECONDS)):
+    with cancelled_after(program, random.choice(_CANCEL_AFTER_SECONDS)):
         if random.random() < 0.4:
             return await _lease_without_block(program, random)
         async with await client.lease(program.ttl_seconds) as held:
@@ -66,7 +66,7 @@ async def lock(
     )
     if random.random() < 0.2:
         await wanted.holder()
-    with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting(name, wanted._contender):
+    with cancelled_after(program, random.choice(_CANCEL_AFTER_SECONDS)), program.wanting(name, wanted._contender):
         async with wanted as fence:
             program.hold(wanted.lease, began_at_seconds, name, limit)
             queued_count = len(program.world.history.queue(_queue(name)))
@@ -94,13 +94,13 @@ async def wide_semaphore(program: Program, random: Random) -> None:
     The final sleep keeps this job from being repeated, because it sends many requests.
     """
 
-    async def take_part() -> None:
+    async def mark_active() -> None:
         await asyncio.sleep(random.uniform(0, 1))
         with tolerating(program):
             await lock(program, random, "wide", _WIDE_LIMIT, (None, None, 5))
 
     await asyncio.sleep(random.choice((0, random.uniform(0, 25))))
-    await asyncio.gather(*(take_part() for _ in range(_WIDE_TASKS_COUNT)))
+    await asyncio.gather(*(mark_active() for _ in range(_WIDE_TASKS_COUNT)))
     await asyncio.sleep(JOBS_SECONDS)
 
 
@@ -124,7 +124,7 @@ async def elect(program: Program, random: Random) -> None:
     """Campaign in the election, stay its leader for a while, and resign."""
     election, began_at_seconds = program.client.elect("election", ttl_seconds=program.ttl_seconds), program.now_seconds
     try:
-        with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting("election", election._contender):
+        with cancelled_after(program, random.choice(_CANCEL_AFTER_SECONDS)), program.wanting("election", election._contender):
             fence = await election.campaign(program.name, random.choice((None, 0, 5)))
             program.hold(election._contender.lease, began_at_seconds, "election")
             await election.proclaim(f"{program.name} is ready")
@@ -154,7 +154,7 @@ async def once(program: Program, random: Random) -> None:
     """Run the `client.once` job of the current 10-second period, and retry after errors."""
     period = int(program.now_seconds // _PERIOD_SECONDS)
     while True:
-        with tolerating(program), cancelled_after(program, random.choice(_PATIENCES_SECONDS)):
+        with tolerating(program), cancelled_after(program, random.choice(_CANCEL_AFTER_SECONDS)):
             try:
                 return await _run_job(program, random, period)
             except _JobFailed:

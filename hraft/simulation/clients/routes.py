@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from hraft.client.drivers.interface import NotSent
 from hraft.simulation.clients.plan import Plan
-from hraft.simulation.hosting.connections import Connection, Fate, Routes
+from hraft.simulation.hosting.connections import Connection, PacketOutcome, Routes
 from hraft.simulation.machine.node import SimulatedNode
 from hraft.simulation.machine.world import World
 
@@ -95,20 +95,20 @@ class FaultyRoutes(Routes):
     def is_cut(self, client: str, node: SimulatedNode) -> bool:
         return self._active.has("cut", client, node.node_id) or self._active.has("power", node.node_id)
 
-    def fate(self, connection: Connection, is_response: bool) -> Fate:
+    def fate(self, connection: Connection, is_response: bool) -> PacketOutcome:
         """Return what happens to data that is sent now.
 
         An unresponsive or refusing proxy loses all data. The faults "lossy" and "lost_responses" lose data at random.
         """
         active = self._active
         if active.has("silent_proxy", connection.host):
-            return Fate.FORGET
+            return PacketOutcome.FORGET
         if active.has("refusing_proxy", connection.host):
-            return Fate.RESET
+            return PacketOutcome.RESET
         loss_chance = 0.7 if is_response and active.has("lost_responses") else 0.2 if active.has("lossy") else 0.0
         if loss_chance and self.random.random() < loss_chance:
-            return self.random.choice((Fate.RESET, Fate.FORGET))
-        return Fate.ARRIVE
+            return self.random.choice((PacketOutcome.RESET, PacketOutcome.FORGET))
+        return PacketOutcome.ARRIVE
 
     def proxy_response(self, connection: Connection) -> bytes | None:
         if not self._active.has("failing_proxy", connection.host):

@@ -54,7 +54,7 @@ def run(plan: Plan) -> WorldResult:
     # Build the result inside the `with` block, because leaving the block closes the event loops and cancels the jobs.
     with ExitStack() as loops:
         try:
-            _play(world, loops)
+            _run_jobs(world, loops)
         except Violation as violation:
             rule, detail = violation.rule, violation.detail
         except Exception:  # Raised by a call into hraft outside of any event.
@@ -73,7 +73,7 @@ def run(plan: Plan) -> WorldResult:
         )
 
 
-def _play(world: ClientWorld, loops: ExitStack) -> None:
+def _run_jobs(world: ClientWorld, loops: ExitStack) -> None:
     world.form()
     world.marks[f"the endpoints {world.plan.way}"] += 1
     programs = [Program(world, name) for name in PROGRAM_NAMES]

@@ -22,15 +22,15 @@ from hraft.kv.users import User
 from hraft.limits import StoreLimits
 from hraft.node.interface import Quota, SnapshotPolicy, Timing
 from hraft.simulation.clients.history import History
+from hraft.simulation.clients.oracle import Oracle
 from hraft.simulation.clients.plan import PROGRAMS_COUNT, Plan
 from hraft.simulation.clients.routes import BALANCER, ActiveFaults, FaultyRoutes
-from hraft.simulation.clients.truth import Truth
 from hraft.simulation.hosting.connections import Servers
 from hraft.simulation.hosting.slow_steps import pause_after_each_step
 from hraft.simulation.machine.node import Observer, SimulatedNode
-from hraft.simulation.machine.shape import draw_shape
 from hraft.simulation.machine.trace import Violation
 from hraft.simulation.machine.world import World
+from hraft.simulation.machine.world_config import draw_shape
 from hraft.web.bodies import bad_body
 from hraft.web.guard import Guard, Hosts
 from hraft.web.permissions import Permission
@@ -73,13 +73,13 @@ class ClientWorld(World, Observer):
         self.quota = Quota(_QUOTA_BYTES, self._size_bytes, most_growth_bytes, lambda store, line: may_grow(store.inner, line))
         self.active = ActiveFaults()
         #: Incremented whenever a fault changes the situation abruptly. Each increment ends the current healthy period of every
-        #: client (see `Calm`).
+        #: client (see `HealthyPeriods`).
         self.disturbances_count = 0
         self.marks: Counter[str] = Counter()
         #: The event log for failure reports. It has the events that concern clients, but not the messages between nodes.
         self.story: list[str] = []
         self.history = History(self.clock)
-        self.truth = Truth(self.history, self.report)
+        self.truth = Oracle(self.history, self.report)
         #: The successful runs of the `client.once` jobs: for each period number, the times at which the job's work finished.
         self.successes: dict[int, list[float]] = {}
         self.routes = FaultyRoutes(self, plan, self.active, self.serving)

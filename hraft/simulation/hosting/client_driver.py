@@ -21,8 +21,8 @@ from hraft.client.drivers.interface import (
     INCOMPLETE,
     OWN_CONNECTION,
     BackgroundTask,
+    CancelToken,
     Disk,
-    Ending,
     NotSent,
     Patience,
     ResponseLost,
@@ -133,7 +133,7 @@ class SimulatedDriver:
         headers: Mapping[str, str],
         body: bytes | None,
         timeout_seconds: float,
-        scope: Ending = ENDLESS,
+        scope: CancelToken = ENDLESS,
         patience: Patience | None = None,
     ) -> _Stream:
         _check_running(self.loop)

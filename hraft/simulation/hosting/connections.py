@@ -25,7 +25,7 @@ from hraft.web.tree import node_api
 RETRANSMISSION_SECONDS = 0.2
 
 
-class Fate(Enum):
+class PacketOutcome(Enum):
     """What happens to bytes that are sent."""
 
     ARRIVE = "arrive"
@@ -71,9 +71,9 @@ class Routes:
         """
         return False
 
-    def fate(self, connection: Connection, is_response: bool) -> Fate:
+    def fate(self, connection: Connection, is_response: bool) -> PacketOutcome:
         """Return what happens to bytes that are sent now, by the node or by the client."""
-        return Fate.ARRIVE
+        return PacketOutcome.ARRIVE
 
     def proxy_response(self, connection: Connection) -> bytes | None:
         """Return a proxy's own response to the request that is being sent, or None if the request is passed on to the node."""
@@ -211,9 +211,9 @@ class Connection:
     def _carry(self, direction: _Direction, data: bytes) -> None:
         routes, is_response = self._servers.routes, direction is self._to_client
         fate = routes.fate(self, is_response)
-        if fate is Fate.ARRIVE:
+        if fate is PacketOutcome.ARRIVE:
             direction.send(data, routes.work_seconds(self.node) if is_response else 0.0)
-        elif fate is Fate.RESET:
+        elif fate is PacketOutcome.RESET:
             self.reset()
         else:
             self.is_forgotten = True

@@ -1,7 +1,7 @@
-"""Makes a `LongWork` pause after each step, so that other simulated events can happen between its steps.
+"""Makes a `CooperativeScheduler` pause after each step, so that other simulated events can happen between its steps.
 
-A `LongWork` normally pauses when it has used up its time slice. In a simulation it would never pause, because computation takes
-no simulated time.
+A `CooperativeScheduler` normally pauses when it has used up its time slice. In a simulation it would never pause, because
+computation takes no simulated time.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, cast
 
 from twisted.internet.interfaces import IDelayedCall
 
-from hraft.long_work import LongWork
+from hraft.cooperative_scheduler import CooperativeScheduler
 
 #: The lengths of a short and a long pause, and the fraction of pauses that are long. Most pauses are short, so that watchers do
 #: not fall behind. A long pause leaves time for the node to apply entries, and for clients to connect and disconnect.
@@ -20,7 +20,7 @@ _SHORT_SECONDS, _LONG_SECONDS, _LONG_SHARE = 0.0001, 0.02, 0.02
 
 
 class _SlowClock:
-    def __init__(self, work: LongWork, chance: Random, paused: Callable[[], object]) -> None:
+    def __init__(self, work: CooperativeScheduler, chance: Random, paused: Callable[[], object]) -> None:
         self._work, self._clock, self._chance, self._paused = work, work.clock, chance, paused
         self.seconds = work.clock.seconds
 
@@ -31,7 +31,7 @@ class _SlowClock:
         return self._clock.callLater(_LONG_SECONDS if is_long else _SHORT_SECONDS, function)
 
 
-def pause_after_each_step(work: LongWork, chance: Random, paused: Callable[[], object]) -> None:
+def pause_after_each_step(work: CooperativeScheduler, chance: Random, paused: Callable[[], object]) -> None:
     """Make simulated time pass between the steps of `work`. `paused` is called for each long pause with work pending."""
     work.clock = cast(Any, _SlowClock(work, chance, paused))
     work.slice_seconds = 0.0

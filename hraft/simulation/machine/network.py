@@ -31,7 +31,7 @@ from hraft.peers.interface import (
     Receivers,
 )
 from hraft.raft.types import Envelope
-from hraft.simulation.machine.narrow_link import NarrowLink, Waiting, size_on_link
+from hraft.simulation.machine.throttled_link import QueuedMessage, ThrottledLink, size_on_link
 
 #: One direction between two nodes: the node ids of the sender and the receiver.
 Link = tuple[str, str]
@@ -66,7 +66,7 @@ class Network:
         self._clogged: dict[Link, list[Callable[[], None]]] = {}
         #: The extra delay of each link, which is added to the usual random delay.
         self._delays_seconds: dict[Link, float] = {}
-        self._narrow: dict[Link, NarrowLink] = {}
+        self._narrow: dict[Link, ThrottledLink] = {}
         self._listening: dict[str, SimulatedTransport] = {}
 
     def transport(self, identity: PeerIdentity, address: str) -> SimulatedTransport:
@@ -119,7 +119,7 @@ class Network:
         """Limit the bandwidth of these links until `widen` is called. Excess data is queued, and nothing is lost."""
         if not self.is_reliable:
             for link in links:
-                self._narrow.setdefault(link, NarrowLink(self.clock, bytes_per_second)).bytes_per_second = bytes_per_second
+                self._narrow.setdefault(link, ThrottledLink(self.clock, bytes_per_second)).bytes_per_second = bytes_per_second
 
     def widen(self, links: Iterable[Link]) -> None:
         for link in links:
@@ -179,7 +179,7 @@ class Network:
         if narrow is None:
             self.deliver_later(sender, to, deliver)
             return
-        waiting = Waiting(
+        waiting = QueuedMessage(
             size_on_link(message),
             is_connected=lambda: sender.is_listening and to.is_listening,
             crossed=lambda: self.deliver_later(sender, to, deliver),
@@ -187,7 +187,7 @@ class Network:
         )
         narrow.add(waiting, is_bulk)
 
-    def is_carrying_chunk(self, link: Link) -> bool:
+    def is_chunk_in_flight(self, link: Link) -> bool:
         return link in self._narrow and bool(self._narrow[link].bulk)
 
     def deliver_later(self, sender: SimulatedTransport, to: SimulatedTransport, deliver: Callable[[], None]) -> None:
@@ -253,8 +253,8 @@ class SimulatedTransport:
     def send_chunk(self, envelope: ChunkEnvelope) -> None:
         self._send(envelope)
 
-    def is_carrying_chunk(self, peer: str) -> bool:
-        return self._network.is_carrying_chunk((self.node_id, peer))
+    def is_chunk_in_flight(self, peer: str) -> bool:
+        return self._network.is_chunk_in_flight((self.node_id, peer))
 
     def call(self, to: str, request: PeerRequest[Any]) -> Deferred[Any]:
         return _PendingRequest(self._network, self, to, request).response

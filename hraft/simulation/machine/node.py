@@ -22,7 +22,7 @@ from hraft.kv.results import decode_result, encode_result
 from hraft.kv.store import KeyValueStore
 from hraft.node import NodeService
 from hraft.node.environment import Environment
-from hraft.node.interface import Precautions, Quota, StateMachine
+from hraft.node.interface import BackgroundChecks, Quota, StateMachine
 from hraft.node.runtime import NodeRuntime
 from hraft.peers.interface import ChunkEnvelope, PeerIdentity, PeerRequest
 from hraft.raft.node import RaftNode
@@ -32,8 +32,8 @@ from hraft.server.lease_expiry import LeaseClock
 from hraft.simulation.machine.disk import Fault, PowerCut, SimulatedDisk
 from hraft.simulation.machine.network import Network, SimulatedTransport
 from hraft.simulation.machine.process import DelayedCall, DiskThread, Process, VirtualClock
-from hraft.simulation.machine.shape import Shape
 from hraft.simulation.machine.trace import Trace, Violation
+from hraft.simulation.machine.world_config import WorldConfig
 from hraft.storage.storage import Recovered, Storage
 
 P = ParamSpec("P")
@@ -117,7 +117,7 @@ class Application:
 class Platform:
     """The environment that all nodes of a simulation share: the clock, the network and the random number generators."""
 
-    def __init__(self, shape: Shape, application: Application) -> None:
+    def __init__(self, shape: WorldConfig, application: Application) -> None:
         self.shape = shape
         self.application = application
         #: The cluster id. A change affects only the nodes that start afterwards.
@@ -300,7 +300,7 @@ class SimulatedNode:
         state = instance.state = instance.runtime.node.state
         state.settings = msgspec.structs.replace(state.settings, **self.world.shape.core_settings)
         self.world.trace.record("%s starts, term %s, last entry %s", self.node_id, state.term, state.log.last_index)
-        instance.process.take_part()
+        instance.process.mark_active()
         self.world.announce(Observer.started, self)
         return True
 
@@ -412,7 +412,7 @@ class SimulatedNode:
             halt=partial(self._halted, process),
             timing=shape.timing,
             snapshot_policy=shape.snapshot_policy,
-            precautions=Precautions(shape.check_interval_seconds, quota=world.quota),
+            precautions=BackgroundChecks(shape.check_interval_seconds, quota=world.quota),
             feature_level=self.feature_level,
         )
         service = NodeService(
@@ -568,7 +568,7 @@ class ObservedTransport(SimulatedTransport):
         if self._process.is_unresponsive:
             self._process.callLater(0, self.receive, envelope)
             return
-        self._process.take_part()
+        self._process.mark_active()
         self._node.world.trace.message_delivered(envelope)
         self._node.world.announce(Observer.message_received, self._node, envelope)
         super().receive(envelope)
@@ -577,13 +577,13 @@ class ObservedTransport(SimulatedTransport):
         if self._process.is_unresponsive:
             self._process.callLater(0, self.receive_part, sender)
             return
-        self._process.take_part()
+        self._process.mark_active()
         self._node.world.announce(Observer.part_received, self._node)
         super().receive_part(sender)
 
     def receive_request(self, sender: str, request: PeerRequest[Any]) -> Deferred[Any]:
         if not self._process.is_unresponsive:
-            self._process.take_part()
+            self._process.mark_active()
             return super().receive_request(sender, request)
         response: Deferred[Any] = Deferred()
         self._process.callLater(0, lambda: self.receive_request(sender, request).addBoth(response.callback))

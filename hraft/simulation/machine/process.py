@@ -162,7 +162,7 @@ class Process:
         """Keep the process busy for `seconds`, as if the current event took that long."""
         self.busy_until = self._clock.now + seconds
 
-    def take_part(self) -> None:
+    def mark_active(self) -> None:
         """Mark this process as active in the current event, so that `World` checks its node when the event is over.
 
         Call this when the node's code runs in an event that belongs to another process, or to no process.

@@ -21,8 +21,8 @@ from hraft.peers.interface import JoinOutcome
 from hraft.raft.types import Configuration, Role
 from hraft.simulation.machine.node import Application, Instance, Observer, Platform, SimulatedNode
 from hraft.simulation.machine.process import DelayedCall
-from hraft.simulation.machine.shape import Shape
 from hraft.simulation.machine.trace import Violation
+from hraft.simulation.machine.world_config import WorldConfig
 
 FORM_SECONDS = 60.0
 #: The number of keys per leaf in the store's key table. It is small, so that the few keys of a simulation fill several leaves.
@@ -38,14 +38,14 @@ class World(Platform):
     Unless another `application` is given, the nodes run the key-value store.
     """
 
-    def __init__(self, shape: Shape, application: Application | None = None) -> None:
+    def __init__(self, shape: WorldConfig, application: Application | None = None) -> None:
         super().__init__(shape, application or Application(partial(KeyValueStore, shape.store_limits, _LEAF_KEYS_COUNT)))
         self.nodes: dict[str, SimulatedNode] = {}
         self.conditions = Conditions(self.clock, lambda: False)
         #: The last committed cluster configuration (its voters and learners).
         self.configuration = Configuration()
         self.commit_index = 0
-        #: The probability that an event keeps its process busy for up to one tick; see `Shape.busy_share`.
+        #: The probability that an event keeps its process busy for up to one tick; see `WorldConfig.busy_share`.
         self.busy_share = 0.0
         self.events_count = 0
         self._busy_random = self.stream("busy")
@@ -163,7 +163,7 @@ class World(Platform):
         except Exception:
             self.report(Violation("unhandled exception", traceback.format_exc()))
         if call.owner is not None:
-            call.owner.take_part()
+            call.owner.mark_active()
         for process in self.clock.active:
             node = self.nodes[process.node_id]
             if node.instance is not None and node.instance.process is process:

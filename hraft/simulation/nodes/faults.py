@@ -26,9 +26,9 @@ from hraft.simulation.checks.disk_check import without_files
 from hraft.simulation.machine.disk import PowerCut
 from hraft.simulation.machine.network import Faults, Link, links_between
 from hraft.simulation.machine.node import SimulatedNode, cut_before_sync, power_cut_after
-from hraft.simulation.machine.shape import FAULT_KINDS, NODES_COUNT_LIMIT
 from hraft.simulation.machine.trace import Violation
 from hraft.simulation.machine.world import Joiner
+from hraft.simulation.machine.world_config import FAULT_KINDS, NODES_COUNT_LIMIT
 from hraft.storage.storage import Storage
 
 # --- network --------------------------------------------------------------------------------------

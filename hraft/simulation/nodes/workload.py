@@ -13,6 +13,7 @@ from random import Random
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from hraft.cooperative_scheduler import run_to_completion
 from hraft.errors import BadCommand, NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed, UserChanged, UserNotFound
 from hraft.kv.commands import (
     Command,
@@ -31,7 +32,6 @@ from hraft.kv.commands import (
 from hraft.kv.records import Record
 from hraft.kv.results import LeaseGranted, NotDone, SessionOpened, Transacted, Written
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import at_once
 from hraft.node import Applied
 from hraft.node.interface import ReadLevel
 from hraft.raft.types import Entry, EntryKind, Role
@@ -39,8 +39,8 @@ from hraft.simulation.checks.checked_world import CheckedWorld
 from hraft.simulation.machine.disk import SimulatedDisk
 from hraft.simulation.machine.node import Instance, Observer, SimulatedNode
 from hraft.simulation.machine.process import DelayedCall, Process
-from hraft.simulation.machine.shape import LARGE_VALUE_CHARACTERS
 from hraft.simulation.machine.trace import Violation
+from hraft.simulation.machine.world_config import LARGE_VALUE_CHARACTERS
 from hraft.simulation.nodes.acknowledged_writes import AcknowledgedWrites, ClientWrite, make_unique
 from hraft.simulation.nodes.probes import EXPIRY, TIME, ExpiringKeyChecks, LeaseChecks, LeaseHolder, Watcher, check_read, probe
 from hraft.simulation.nodes.random_commands import RandomCommands
@@ -383,6 +383,6 @@ def _check_earlier_revision(store: KeyValueStore, key: bytes, record: Record | N
     """
     if record is not None and store.oldest_revision <= record.mod_revision <= store.revision:
         found = [store.get_at(record.mod_revision, key)]
-        found += [each for _, each in at_once(store.range_at(record.mod_revision, key, key + b"\0"))[0]]
+        found += [each for _, each in run_to_completion(store.range_at(record.mod_revision, key, key + b"\0"))[0]]
         if found != [record, record]:
             raise Violation("a read of an earlier revision returns the records of that time", f"{key!r}: {found}, not {record}")

@@ -99,7 +99,7 @@ class _Stream:
         self._response = response
         self._clock = clock
         self._has_room: Deferred[None] | None = None
-        self._patience: IDelayedCall | None = None
+        self._unread_timer: IDelayedCall | None = None
         self._is_over = False
         #: The running task that sends the backup. It is cancelled if the client disconnects.
         self.sending: Deferred[None] | None = None
@@ -139,12 +139,12 @@ class _Stream:
     def pauseProducing(self) -> None:
         if self._has_room is None and not self._is_over:
             self._has_room = Deferred()
-            self._patience = self._clock.callLater(limits.BACKUP_UNREAD_SECONDS, self.break_off)
+            self._unread_timer = self._clock.callLater(limits.BACKUP_UNREAD_SECONDS, self.break_off)
 
     def resumeProducing(self) -> None:
         has_room, self._has_room = self._has_room, None
-        if self._patience is not None and self._patience.active():
-            self._patience.cancel()
+        if self._unread_timer is not None and self._unread_timer.active():
+            self._unread_timer.cancel()
         if has_room is not None and not has_room.called:
             has_room.callback(None)
 

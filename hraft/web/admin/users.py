@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from hraft import limits
 from hraft.auth.logins import Logins
 from hraft.auth.users import hash_of, hash_token, id_of_token, new_token, with_role, without_token
+from hraft.cooperative_scheduler import Steps
 from hraft.errors import LoginNeeded, UserChanged
 from hraft.http.messages import Request, Response
 from hraft.http.problems import NOT_DONE, Problem
@@ -28,7 +29,6 @@ from hraft.kv.encoding import Base64, Text, optional, split
 from hraft.kv.results import Result
 from hraft.kv.store import KeyValueStore
 from hraft.kv.users import Role, Rule, RuleRecord, User, check_user, rule_of
-from hraft.long_work import Steps
 from hraft.node import NodeService
 from hraft.web.bodies import STEP_RECORDS_COUNT, bad_body, decoded, encode, json_response
 from hraft.web.parameters import NO_PARAMETERS

@@ -10,6 +10,7 @@ from klein import Klein
 from msgspec import UNSET, UnsetType
 
 from hraft import limits
+from hraft.cooperative_scheduler import Steps
 from hraft.http.messages import JSON, REVALIDATE, REVISION, Request, Response, headers_of
 from hraft.http.problems import NOT_DONE, Problem
 from hraft.kv.commands import Compare, DeleteRange, GetRange, Increment, Put, Set, Transaction
@@ -17,7 +18,6 @@ from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.records import Record
 from hraft.kv.results import DeleteDone, GetDone, PutDone, Result, Transacted, Written
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import Steps
 from hraft.web.bodies import (
     STEP_BYTES,
     DeletedDocument,

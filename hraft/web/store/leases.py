@@ -15,16 +15,16 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from hraft import limits
+from hraft.cooperative_scheduler import Steps
 from hraft.errors import LeaseNotFound
 from hraft.http.messages import REVISION, Request, Response
 from hraft.kv.commands import CloseSession, GrantLease, OpenSession, RevokeLease
 from hraft.kv.encoding import split
 from hraft.kv.results import LeaseEnded, LeaseGranted, Result, SessionOpened
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import Steps
 from hraft.web.bodies import DeletedDocument, KeyDocument, decoded, encoded_items, json_response
 from hraft.web.parameters import NO_PARAMETERS, Number, QueryParameters, number_in
-from hraft.web.permissions import ALL_KEYS, READER, WRITER, Keys, OfLease
+from hraft.web.permissions import ALL_KEYS, READER, WRITER, Keys, LeaseAccess
 from hraft.web.plans import FRESHNESS, IDEMPOTENCY_KEY, REDIRECT, Call, Plan, Read, Write, freshness, location, once
 from hraft.web.routing import Endpoint
 from hraft.web.store.kv import checked_key, key_not_found
@@ -152,7 +152,7 @@ class LeaseApi:
         def answer(times: LeaseTimes) -> Response:
             return json_response(TimesDocument(lease, times.ttl_seconds, times.remaining_seconds))
 
-        return Call(lambda _: self._clock.keep_alive(lease).addCallback(answer), (OfLease(lease),))
+        return Call(lambda _: self._clock.keep_alive(lease).addCallback(answer), (LeaseAccess(lease),))
 
     @app.route("/v1/leases/<id>", methods=["GET"])
     @Endpoint(READER, "A lease, its remaining time and its keys", responses={200: LeaseDocument}, problems=("lease_not_found",))
@@ -160,7 +160,7 @@ class LeaseApi:
         """Return a lease with its remaining time and the first page of its keys."""
         NO_PARAMETERS.of(request)
         lease = number_in(id, "lease")
-        touches = (OfLease(lease, shows_keys=True),)
+        touches = (LeaseAccess(lease, shows_keys=True),)
 
         def read(times: LeaseTimes) -> Plan[Response]:
             return Read(touches, lambda store: answer(store, times))

@@ -14,12 +14,12 @@ from klein import Klein
 from msgspec import UNSET
 
 from hraft import limits
+from hraft.cooperative_scheduler import Steps
 from hraft.http.messages import Request, Response
 from hraft.kv.commands import prefix_end
 from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.store import KeyValueStore
 from hraft.lock_keys import Kind, LockHolder, holders_count, lock_of, read_holder
-from hraft.long_work import Steps
 from hraft.web.bodies import KeyDocument, encoded_items, json_response
 from hraft.web.parameters import PREFIX, Number, QueryParameters
 from hraft.web.permissions import READER, Keys
@@ -79,7 +79,7 @@ class LockApi:
         return Read(touches, lambda store: _listed(store, prefix, limit), freshness(query))
 
 
-class _Pace:
+class _StepCounter:
     """Counts processed keys across all lock queues, and yields to other work after every `STEP_KEYS_COUNT` keys."""
 
     def __init__(self) -> None:
@@ -97,7 +97,7 @@ def _listed(store: KeyValueStore, prefix: bytes, limit: int) -> Steps[Response]:
 
     The store may change whenever this generator yields, so a listed lock may already have another holder.
     """
-    revision, pace = store.revision, _Pace()
+    revision, pace = store.revision, _StepCounter()
     # Most locks have a single key. If such a lock is not in the response, it only has to be counted. So store just the first key
     # of each lock, without its record, and create a list only for locks with several keys.
     first_keys: dict[Kind, dict[bytes, bytes]] = {kind: {} for kind in get_args(Kind)}
@@ -155,7 +155,7 @@ def _lowest(names: Iterator[bytes], count: int) -> Steps[list[bytes]]:
     return lowest
 
 
-def _holders(store: KeyValueStore, kind: Kind, keys: list[bytes], pace: _Pace) -> Steps[tuple[list[_Entry], int]]:
+def _holders(store: KeyValueStore, kind: Kind, keys: list[bytes], pace: _StepCounter) -> Steps[tuple[list[_Entry], int]]:
     """Return the holders of a lock in order, and the number of waiters. `keys` are the keys of all its holders and waiters."""
     first: list[_Entry] = []
     count = 0

@@ -18,7 +18,7 @@ from hraft.web.parameters import RANGE, Bytes, Choice, Flag, Number, Query, Quer
 from hraft.web.permissions import READER, Keys
 from hraft.web.plans import Call, Plan, check_caught_up
 from hraft.web.routing import Endpoint
-from hraft.web.store.watch_hub import Form, Hub, Watcher, WatchFilter
+from hraft.web.store.watch_hub import Hub, StreamFormat, Watcher, WatchFilter
 
 KEY: Final = Bytes("key", "one key")
 SINCE: Final = Number("since", "send all changes after this revision; default: from now on", code="bad_revision")
@@ -68,17 +68,17 @@ def _range(query: Query) -> tuple[bytes, bytes | None]:
     return key, None
 
 
-def _form(accept: bytes | None) -> Form:
+def _form(accept: bytes | None) -> StreamFormat:
     """Return the stream format that an Accept header prefers, or server-sent events by default.
 
     If both formats have the same weight, return the format that the header lists first.
     """
-    best, best_quality = Form.EVENTS, 0.0
+    best, best_quality = StreamFormat.EVENTS, 0.0
     for kind in (accept or b"").lower().split(b","):
         named, _, parameters = kind.partition(b";")
         quality = _quality(parameters)
-        if named.strip() in (Form.EVENTS.value, Form.LINES.value) and quality > best_quality:
-            best, best_quality = Form(named.strip()), quality
+        if named.strip() in (StreamFormat.EVENTS.value, StreamFormat.LINES.value) and quality > best_quality:
+            best, best_quality = StreamFormat(named.strip()), quality
     return best
 
 

@@ -28,12 +28,12 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hraft import limits
+from hraft.cooperative_scheduler import CooperativeScheduler, Steps
 from hraft.http.problems import NOT_DONE, RETRY_AFTER_SECONDS, Problem, retry_later, stopping
 from hraft.kv.commands import TO_THE_LAST, is_within
 from hraft.kv.encoding import split
 from hraft.kv.history import Change, Event
-from hraft.long_work import LongWork, Steps
-from hraft.turn_share import CATCH_UP_TURN_SECONDS, WATCH_TURN_SECONDS
+from hraft.time_budget import CATCH_UP_TURN_SECONDS, WATCH_TURN_SECONDS
 from hraft.web.bodies import KeyDocument, RecordDocument, fill, record_document
 
 #: The number of events (changed keys) after which a delivery round, or one portion for a lagging watcher, ends. A revision is
@@ -50,7 +50,7 @@ WATCH_BLOCK_REVISIONS_COUNT = 256
 #: skip blocks. With fewer watchers, it is cheaper for each watcher to scan the changes itself.
 WATCH_CROWD_COUNT = 32
 #: How often the hub checks for idle groups, which need a progress message, and for clients that have stopped reading.
-WATCH_LOOK_SECONDS = 1.0
+WATCH_CHECK_SECONDS = 1.0
 
 _log = Logger()
 
@@ -98,7 +98,7 @@ def leaderless() -> Problem:
 Found = TypeVar("Found")
 
 
-class Interests(Generic[Found]):
+class SubscriptionIndex(Generic[Found]):
     """An index that maps keys and key ranges to objects, and finds all objects whose key or range contains a given key.
 
     Each range is stored under a prefix that all of its keys share. A lookup examines only the ranges that are stored under a
@@ -163,7 +163,7 @@ def _prefix_of(start: bytes, end: bytes) -> bytes:
 # --- filters and messages ---------------------------------------------------------------------------
 
 
-class Form(Enum):
+class StreamFormat(Enum):
     """The format of messages: server-sent events (HTML standard, 9.2) or lines of JSON. The value is the Content-Type."""
 
     EVENTS = b"text/event-stream"
@@ -181,7 +181,7 @@ class WatchFilter:
     start: bytes
     end: bytes | None
     wants_previous: bool = False
-    form: Form = Form.EVENTS
+    form: StreamFormat = StreamFormat.EVENTS
 
     def sees(self, key: bytes) -> bool:
         return is_within(key, self.start, self.end)
@@ -192,7 +192,7 @@ class WatchFilter:
         return True
 
     @property
-    def ends_unread(self) -> bool:
+    def ends_if_unread(self) -> bool:
         """Whether the watch ends when its client stops reading for too long.
 
         If false, the watch stays open, and catches up later if the history still contains the missed changes.
@@ -205,8 +205,8 @@ class WatchFilter:
         return False
 
     @property
-    def event_form(self) -> Hashable:
-        """A cache key for encoded events: filters with the same `event_form` encode each event to the same bytes."""
+    def event_cache_key(self) -> Hashable:
+        """A cache key for encoded events: filters with the same `event_cache_key` encode each event to the same bytes."""
         return self.wants_previous
 
     def event(self, event: Event) -> bytes:
@@ -229,7 +229,7 @@ class WatchFilter:
     def error(self, problem: Problem) -> bytes:
         """Return the last message of a watch, with the reason for its end."""
         body = problem.body(b"GET")
-        return self._message(b"error", b"", (body if self.form is Form.EVENTS else _untyped(body))[1:-1])
+        return self._message(b"error", b"", (body if self.form is StreamFormat.EVENTS else _untyped(body))[1:-1])
 
     def _message(self, kind: bytes, id_line: bytes, fields: bytes) -> bytes:
         """Return a message in this filter's format.
@@ -237,7 +237,7 @@ class WatchFilter:
         `fields` are the members of a JSON object, without the braces. They cannot break the line-based framing, because JSON
         escapes line breaks.
         """
-        if self.form is Form.EVENTS:
+        if self.form is StreamFormat.EVENTS:
             return b"%bevent: %b\ndata: {%b}\n\n" % (id_line, kind, fields)
         return b'{"type":"%b",%b}\n' % (kind, fields)
 
@@ -389,7 +389,7 @@ class Hub:
         self.other_watches: dict[bool, set[Hashable]] = {False: set(), True: set()}
         self._groups: dict[WatchFilter, _Group] = {}
         self._ranges: dict[tuple[bytes, bytes | None], _Range] = {}
-        self._interests: Interests[_Range] = Interests()
+        self._interests: SubscriptionIndex[_Range] = SubscriptionIndex()
         #: `_position` is the last revision that was sent to all groups. `_target` is the last revision of the delivery round in
         #: progress. Between rounds, the two are equal.
         self._position = self._target = 0
@@ -407,8 +407,8 @@ class Hub:
         self._ahead: dict[Watcher, None] = {}
         #: `delivering` runs the job that sends new changes to the groups. `catching_up` runs the job that serves lagging
         #: watchers.
-        self.delivering = LongWork(clock, WATCH_TURN_SECONDS)
-        self.catching_up = LongWork(clock, CATCH_UP_TURN_SECONDS)
+        self.delivering = CooperativeScheduler(clock, WATCH_TURN_SECONDS)
+        self.catching_up = CooperativeScheduler(clock, CATCH_UP_TURN_SECONDS)
         self._not_before_seconds = 0.0
         self._delivery_call: IDelayedCall | None = None
         self._check_call: IDelayedCall | None = None
@@ -463,7 +463,7 @@ class Hub:
         stream.send(view.begin(watcher.position))
         self._continue(watcher)
         if self._check_call is None:
-            self._check_call = self.clock.callLater(WATCH_LOOK_SECONDS, self._check_due)
+            self._check_call = self.clock.callLater(WATCH_CHECK_SECONDS, self._check_due)
         return watcher
 
     def remove(self, watcher: Watcher) -> None:
@@ -629,12 +629,14 @@ class Hub:
         for found, events in seen.items():
             by_form: dict[Hashable, list[bytes] | None] = {}
             for group in list(found.groups):
-                form = group.view.event_form
+                form = group.view.event_cache_key
                 if group.members and form not in by_form:
                     by_form[form] = yield from _encoded(group.view, events, texts)
-                yield from self._take_for(group, change.revision, by_form.get(form, []), unsent)
+                yield from self._deliver_to_group(group, change.revision, by_form.get(form, []), unsent)
 
-    def _take_for(self, group: _Group, revision: int, events: list[bytes] | None, unsent: dict[_Group, None]) -> Steps[None]:
+    def _deliver_to_group(
+        self, group: _Group, revision: int, events: list[bytes] | None, unsent: dict[_Group, None]
+    ) -> Steps[None]:
         """Send or buffer one revision's encoded events for a group. If `events` is None, they were too large: end its watches."""
         yield
         view = group.view
@@ -817,7 +819,7 @@ class Hub:
         return self._leaderless_seconds() >= limits.WATCH_LEADERLESS_SECONDS
 
     def _check_due(self) -> None:
-        self._check_call = self.clock.callLater(WATCH_LOOK_SECONDS, self._check_due)
+        self._check_call = self.clock.callLater(WATCH_CHECK_SECONDS, self._check_due)
         self._is_check_due = True
         self._deliver()
 
@@ -848,7 +850,7 @@ class Hub:
         for watcher in list(self._full):
             assert watcher.full_since_seconds is not None
             is_late = now - watcher.full_since_seconds >= limits.WATCH_UNREAD_SECONDS
-            if is_late and watcher in self._full and watcher.view.ends_unread:
+            if is_late and watcher in self._full and watcher.view.ends_if_unread:
                 self._disconnect(watcher, too_slow(watcher.position))
             yield
 
@@ -895,7 +897,7 @@ def _encoded(view: WatchFilter, events: Iterable[Event], texts: dict[tuple[Hasha
     Return None if the filter requests previous values, and the events with these values exceed the default size limit of the
     history. That can happen after a large deletion.
     """
-    form, encoded, size_bytes = view.event_form, [], 0
+    form, encoded, size_bytes = view.event_cache_key, [], 0
     for event in events:
         size_bytes += event.size_bytes if view.wants_previous else 0
         if size_bytes > limits.DEFAULTS.history_bytes:

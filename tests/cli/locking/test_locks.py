@@ -46,7 +46,7 @@ def test_keys_belong_to_the_command_from_its_start(monkeypatch: pytest.MonkeyPat
         at_start.append((is_running[0](), signal.getsignal(signal.SIGTSTP) == signal.SIG_DFL))
         raise FileNotFoundError("no process in this test")
 
-    monkeypatch.setattr(locks, "leave_keys_to_child", lambda asked, _: is_running.append(asked))
+    monkeypatch.setattr(locks, "leave_terminal_signals_to_child", lambda asked, _: is_running.append(asked))
     monkeypatch.setattr(processes, "adopt_orphans", lambda: None)
     monkeypatch.setattr(os, "posix_spawnp", spawn)
     monkeypatch.setattr(locks, "Contender", lambda *_, **__: HeldLock())

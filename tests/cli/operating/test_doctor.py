@@ -16,8 +16,8 @@ from twisted.internet.defer import Deferred
 from hraft.cli.operating.doctor.cluster import findings_of_cluster
 from hraft.cli.operating.doctor.directory import findings_of_directory
 from hraft.cli.operating.doctor.findings import Finding, Level
-from hraft.cli.operating.doctor.looks import Login, Look, _numbers, look_at_all
 from hraft.cli.operating.doctor.machines import findings_of_machines
+from hraft.cli.operating.doctor.node_reports import Login, NodeReport, _numbers, collect_node_reports
 from hraft.cli.operating.doctor.split_brain import findings_of_split_brain
 from hraft.client.results import ClusterView
 from hraft.client.twisted_client import TwistedClient
@@ -31,9 +31,9 @@ from tests.support.requirements import needs_posix
 NOW = 1_800_000_000.0
 
 
-def look(name: str, seen: ClusterView | None = None, **changes: Any) -> Look:
+def look(name: str, seen: ClusterView | None = None, **changes: Any) -> NodeReport:
     url = f"https://10.0.0.{name[1:]}:11000"
-    return Look(name, url, status=status(name, **changes), view=seen or view(), metrics=METRICS, clock_ahead_seconds=0.3)
+    return NodeReport(name, url, status=status(name, **changes), view=seen or view(), metrics=METRICS, clock_ahead_seconds=0.3)
 
 
 def bad(findings: list[Finding]) -> list[tuple[Level, str, str]]:
@@ -45,7 +45,7 @@ def bad(findings: list[Finding]) -> list[tuple[Level, str, str]]:
 class ClusterTests(TestCase):
     """By what nodes say of themselves and of each other."""
 
-    def found(self, *looks: Look) -> list[tuple[Level, str, str]]:
+    def found(self, *looks: NodeReport) -> list[tuple[Level, str, str]]:
         return bad([*findings_of_cluster(looks), *findings_of_split_brain(looks)])
 
     def whole(self, *, of: str = "n2", **changes: Any) -> list[tuple[Level, str, str]]:
@@ -59,7 +59,7 @@ class ClusterTests(TestCase):
     def test_a_node_that_does_not_answer(self) -> None:
         """The findings name the node, and warn that the next failure stops all writes."""
         seen = view(member("n1"), member("n2"), member("n3", last_contact_seconds=60.0))
-        gone = Look("n3", "http://10.0.0.3:11000", "it does not answer")
+        gone = NodeReport("n3", "http://10.0.0.3:11000", "it does not answer")
         expected = [(Level.PROBLEM, "reachable", "n3"), (Level.WARNING, "quorum", "all")]
         self.assertEqual(expected, self.found(look("n1", seen), look("n2", seen), gone))
 
@@ -67,17 +67,17 @@ class ClusterTests(TestCase):
         """One node alone of three: nothing is written any more."""
         seen = view(*(member(name, last_contact_seconds=None) for name in NAMES))
         alone = look("n2", seen, leader={"id": "", "address": ""}, age_ms=60_000)
-        found = self.found(alone, Look("n1", "u", "gone"), Look("n3", "u", "gone"))
+        found = self.found(alone, NodeReport("n1", "u", "gone"), NodeReport("n3", "u", "gone"))
         for expected in ((Level.PROBLEM, "leader", "all"), (Level.PROBLEM, "quorum", "all"), (Level.WARNING, "age", "n2")):
             self.assertIn(expected, found)
 
     def test_no_node_responds(self) -> None:
         """An unreachable cluster has no further findings."""
-        self.assertEqual([(Level.PROBLEM, "reachable", "n1")], self.found(Look("n1", "u", "gone")))
+        self.assertEqual([(Level.PROBLEM, "reachable", "n1")], self.found(NodeReport("n1", "u", "gone")))
 
     def test_node_that_requires_a_login(self) -> None:
         """The node is reachable, so the advice is to pass --user."""
-        [finding] = findings_of_cluster([Look("n1", "u", "who are you?", is_refusal=True)])
+        [finding] = findings_of_cluster([NodeReport("n1", "u", "who are you?", is_refusal=True)])
         self.assertIn("--user", finding.advice)
 
     def test_the_advice_fits_the_reason(self) -> None:
@@ -90,12 +90,12 @@ class ClusterTests(TestCase):
             ("connection refused", "start it"),
             ("the limit of 9 connections is reached", "add replicas"),
         ):
-            [finding] = findings_of_cluster([Look("n1", "u", error)])
+            [finding] = findings_of_cluster([NodeReport("n1", "u", error)])
             self.assertIn(advice, finding.advice)
 
     def test_an_expired_certificate_of_a_member_that_is_online(self) -> None:
         """It is no note, because all clients fail there."""
-        expired = Look("n1", "u", "the certificate has expired", is_online=True)
+        expired = NodeReport("n1", "u", "the certificate has expired", is_online=True)
         self.assertEqual([(Level.PROBLEM, "reachable", "n1")], self.found(expired))
 
     def test_a_removed_node(self) -> None:
@@ -259,7 +259,7 @@ class MachineTests(TestCase):
             f'hraft_certificate_expires_timestamp_seconds{{use="peers"}} {NOW + days * 24 * 3600}\n'
             f'hraft_certificate_info{{error="{error}",expires_first="{first}",use="peers"}} 1.0\n'
         )
-        look = Look("n1", "https://a:1", status=status("n1"), metrics=_numbers(Response("", 200, {}, text.encode())))
+        look = NodeReport("n1", "https://a:1", status=status("n1"), metrics=_numbers(Response("", 200, {}, text.encode())))
         return [each for each in findings_of_machines([look], True, lambda: NOW) if each.level]
 
     def test_an_expiring_authority_is_named_with_its_own_advice(self):
@@ -422,8 +422,8 @@ class CommandTests(TestCase):
 
     def test_one_node_by_two_names(self) -> None:
         """The node is checked only once. An endpoint without a scheme defaults to http://."""
-        looks: list[Look] = []
-        coroutine = look_at_all(
+        looks: list[NodeReport] = []
+        coroutine = collect_node_reports(
             cast(TwistedClient, Nodes()), DoubleCaller(), "10.0.0.1:11000, http://10.0.0.1:11000,http://a:1", lambda: 0.0
         )
         Deferred.fromCoroutine(coroutine).addCallback(looks.extend)

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
-from hraft.cli.security.certs import Made
+from hraft.cli.security.certs import CreatedFiles
 
 Server = Callable[[socket.socket], object]
 
@@ -36,7 +36,7 @@ def listening(serve: Server) -> Iterator[int]:
             thread.join()
 
 
-def with_tls(made: Made, authority: str | None = None) -> Server:
+def with_tls(made: CreatedFiles, authority: str | None = None) -> Server:
     """Return a server with this certificate. With an authority, clients need a certificate, too."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(made.certificate, made.key)

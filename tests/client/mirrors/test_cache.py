@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 
 from hraft.client.errors import Closed, InvalidSettings, LoginNeeded, Unavailable
 from hraft.client.mirrors import cache, cache_format
-from hraft.client.mirrors.follower import CACHE_START_SECONDS
+from hraft.client.mirrors.synchronizer import CACHE_START_SECONDS
 from hraft.client.results import KeyValue
 from hraft.kv.commands import Delete, Set, SetMany
 from hraft.kv.store import KeyValueStore
@@ -55,7 +55,7 @@ class CacheTestCase(ClientTestCase):
         client = self.new_client(deadline_seconds=deadline_seconds)
         client._caller.driver.wall_seconds = lambda: self.epoch_seconds + self.cluster.clock.seconds()
         mirror = client.mirror(prefix, **{"cache": self.path, **options})
-        self.addCleanup(mirror._slot.follower._stop)
+        self.addCleanup(mirror._slot.synchronizer._stop)
         self.last_client = client
         return mirror
 
@@ -145,7 +145,7 @@ class StartTests(CacheTestCase):
             mirror.close()
             raise Unavailable("no response")
 
-        mirror._slot.follower._read = close_and_fail
+        mirror._slot.synchronizer._read = close_and_fail
         self.fails(Closed, mirror.__aenter__())
 
     def test_without_a_file_it_waits_for_the_nodes(self):
@@ -288,7 +288,7 @@ class WritingTests(CacheTestCase):
 
     def test_keys_that_are_not_converted_yet_are_not_kept(self):
         settings = self.begun(model=Settings)
-        settings._slot.follower._rests_until = 10
+        settings._slot.synchronizer._cooldown_until = 10
         self.put("wrong")
         settings.close()
         self.assertEqual("1", self.cached_size())

@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 from hraft import limits
 from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import InvalidSettings, LoginNeeded, Unavailable
-from hraft.client.mirrors.follower import MIRROR_REFUSED_SECONDS
+from hraft.client.mirrors.synchronizer import MIRROR_REFUSED_SECONDS
 from hraft.client.results import Change
 from hraft.kv.commands import Delete, DeleteRange, Set, SetMany, Transaction
 from hraft.limits import StoreLimits
@@ -136,7 +136,7 @@ class MirrorTests(MirrorCase):
     def test_an_unexpected_error_does_not_end_the_mirror(self) -> None:
         mirror = self.begun()
         with (
-            patch.object(mirror._slot.follower, "_show", side_effect=LookupError("a defect")),
+            patch.object(mirror._slot.synchronizer, "_show", side_effect=LookupError("a defect")),
             self.assertLogs("hraft", "ERROR") as caught,
         ):
             self.cluster.apply(Set(b"flags/a", b"1"))

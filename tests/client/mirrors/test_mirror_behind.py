@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from hraft.client.mirrors.typed_follower import LOOK_BACK_COUNT
+from hraft.client.mirrors.typed_synchronizer import LOOK_BACK_COUNT
 from hraft.kv.commands import Delete, Set
 from tests.client.client_cases import ClientTestCase
 
@@ -22,14 +22,14 @@ class BehindTests(ClientTestCase):
         self.changes, self.conversions_count = [], 0
         self.settings = self.client.mirror("web/", model=Settings, on_change=self.changes.append)
         self.addCleanup(self.settings.close)
-        read = self.settings._slot.follower._reader.read
+        read = self.settings._slot.synchronizer._reader.read
 
         def slow_read(*arguments):
             self.conversions_count += 1
             clock.rightNow += 0.08
             return read(*arguments)
 
-        self.settings._slot.follower._reader.read = slow_read
+        self.settings._slot.synchronizer._reader.read = slow_read
         self.done(self.settings.__aenter__())
         self.conversions_count = 0
 

@@ -41,15 +41,15 @@ class ClosingTests(ClientTestCase):
         mirror = self.begun()
         self.cluster.streams[0].protocol.dataReceived = lambda _: None
         self.cluster.apply(Set(b"web/size", b"1"))
-        with closing_after(mirror._slot.follower, "_read", mirror):
+        with closing_after(mirror._slot.synchronizer, "_read", mirror):
             self.fails(Closed, mirror.sync())
         self.assertEqual(([], 0), (list(mirror), mirror.revision))
 
     def test_sync_does_not_convert_the_keys_that_were_waiting(self):
         self.cluster.apply(SetMany(tuple((b"web/unknown%d" % number, b"1") for number in range(101))))
         settings = self.begun(model=Settings)
-        settings._slot.follower._rests_until = 10
+        settings._slot.synchronizer._cooldown_until = 10
         self.cluster.apply(Set(b"web/size", b"1"))
-        with closing_after(settings._slot.follower, "_locate", settings):
+        with closing_after(settings._slot.synchronizer, "_fetch_position", settings):
             self.fails(Closed, settings.sync())
         self.assertEqual(0, settings.value.size)

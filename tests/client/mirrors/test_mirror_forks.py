@@ -26,7 +26,7 @@ class InheritanceTests(ClientTestCase):
     def child(self, parent, **options):
         mirror = self.new_client().mirror("web/", on_change=self.changes.append, **options)
         self.addCleanup(mirror.close)
-        mirror._slot.follower.inherit(parent._slot.follower)
+        mirror._slot.synchronizer.inherit(parent._slot.synchronizer)
         return mirror
 
     def reported(self):
@@ -40,20 +40,20 @@ class InheritanceTests(ClientTestCase):
         child = self.child(parent)
         self.assertEqual("1", child["first"].text)
         self.assertEqual(100, child.age_seconds)
-        child._slot.follower.start()
+        child._slot.synchronizer.start()
         self.cluster.advance(0)
         self.assertEqual([[("1", "2")]], self.reported())
         self.assertEqual(0, child.age_seconds)
 
     def test_a_fork_in_the_middle_of_a_change_has_the_state_before_it(self):
         parent, children = self.parent(model=Settings), []
-        read = parent._slot.follower._reader.read
-        parent._slot.follower._reader.read = lambda *arguments: (
+        read = parent._slot.synchronizer._reader.read
+        parent._slot.synchronizer._reader.read = lambda *arguments: (
             children.append(self.child(parent, model=Settings)) or read(*arguments)
         )
         self.cluster.apply(Set(b"web/first", b"2"))
         self.assertEqual(Settings(1), children[0].value)
-        children[0]._slot.follower.start()
+        children[0]._slot.synchronizer.start()
         self.cluster.advance(0)
         self.assertEqual(Settings(2), children[0].value)
         self.assertEqual([[("1", "2")]], self.reported())
@@ -63,7 +63,7 @@ class InheritanceTests(ClientTestCase):
         self.cluster.apply(SetMany(((b"web/first", b"2"), (b"web/second", b"wrong"))))
         child = self.child(parent, model=Settings)
         self.assertEqual(("web/second",), child.error.keys)
-        child._slot.follower.start()
+        child._slot.synchronizer.start()
         self.cluster.advance(0)
         self.assertEqual(Settings(1), child.value)
         self.cluster.apply(Delete(b"web/second"))
@@ -74,6 +74,6 @@ class InheritanceTests(ClientTestCase):
         self.cluster.apply(Set(b"web/second", b"wrong"))
         child = self.child(parent, model=Settings)
         self.cluster.apply(Delete(b"web/second"))
-        child._slot.follower.start()
+        child._slot.synchronizer.start()
         self.cluster.advance(0)
         self.assertIsNone(child.error)

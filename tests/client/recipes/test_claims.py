@@ -109,7 +109,7 @@ def test_an_exception_of_a_signal_handler_is_not_taken_for_that_of_a_context_var
     def interrupted(token):
         raise RuntimeError("the token of this job has expired")
 
-    user = claims.User.present()
+    user = claims.TaskIdentity.present()
     monkeypatch.setattr(claims, "_user", SimpleNamespace(get=lambda default: user, reset=interrupted))
     with pytest.raises(RuntimeError, match="has expired"):
-        claims.User.present()
+        claims.TaskIdentity.present()

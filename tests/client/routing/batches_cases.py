@@ -16,7 +16,7 @@ class Program:
         self.cluster.clusters = dict.fromkeys(self.cluster.nodes, "a" * 32)
         self.client = client_on(self.cluster, **options)
         self.run([self.client.put("first", "1")])
-        self.client._caller.batches.alone_count = 0
+        self.client._caller.batches.batching_threshold = 0
         self.cluster.received.clear()
 
     def run(self, calls, seconds=0.0):

@@ -148,7 +148,7 @@ def test_a_call_that_changes_no_key_does_not_bind_the_client(network, name):
 def test_a_write_in_a_batch_binds_the_client(network):
     client = client_on(network)
     network.run(client.lease())
-    client._caller.batches.alone_count = 0
+    client._caller.batches.batching_threshold = 0
     Deferred.fromCoroutine(client.put("a", "1"))
     network.run(client.put("b", "1"))
     assert "/v1/batch" == network.received[-1].path

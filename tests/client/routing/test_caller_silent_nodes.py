@@ -16,7 +16,7 @@ from hraft import limits
 from hraft.client.errors import OutcomeUnknown, Unavailable
 from hraft.kv.commands import Set
 from tests.support.client_calls import client_of, outcome_of
-from tests.support.fake_cluster import FakeCluster, Pausable, ReceivedRequest, Response
+from tests.support.fake_cluster import FakeCluster, PausableTransport, ReceivedRequest, Response
 
 T = TypeVar("T")
 
@@ -159,7 +159,7 @@ class Half(Response):
 
     def deliverBody(self, protocol: Any) -> None:
         self.protocol = protocol
-        protocol.makeConnection(Pausable())
+        protocol.makeConnection(PausableTransport())
         protocol.dataReceived(self.body[: len(self.body) // 2])
 
 

@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.task import Clock
 
-from hraft.client.routing.endpoints import EndpointList, Round, Way
+from hraft.client.routing.endpoints import EndpointList, Round, Route
 from tests.client.routing.endpoints_cases import HIDDEN, A, B, C, play
 
 
@@ -13,27 +13,27 @@ def write(endpoints, *reactions):
 
 def test_a_redirect_is_followed_and_remembered():
     endpoints = EndpointList([A, B], lambda: 0.0)
-    assert [Way(A, True), Way(HIDDEN, True)] == write(endpoints, HIDDEN, "serves")
-    assert [Way(HIDDEN, True)] == write(endpoints, "serves")
+    assert [Route(A, True), Route(HIDDEN, True)] == write(endpoints, HIDDEN, "serves")
+    assert [Route(HIDDEN, True)] == write(endpoints, "serves")
 
 
 @pytest.mark.parametrize("reaction", ["refuses", "is silent", "fails", C, B])
 def test_the_nodes_forward_if_a_listed_leader_does_not_serve(reaction):
     endpoints = EndpointList([A, B], lambda: 0.0)
-    assert [Way(A, True), Way(B, True), Way(A)] == write(endpoints, B, reaction, "serves")
-    assert [Way(A)] == write(endpoints, "serves")
+    assert [Route(A, True), Route(B, True), Route(A)] == write(endpoints, B, reaction, "serves")
+    assert [Route(A)] == write(endpoints, "serves")
 
 
 def test_a_redirect_to_the_same_address_is_not_followed():
     """The address is that of a balancer, or its name is stale."""
-    assert [Way(A, True), Way(A)] == write(EndpointList([A], lambda: 0.0), A, "serves")
+    assert [Route(A, True), Route(A)] == write(EndpointList([A], lambda: 0.0), A, "serves")
 
 
 def test_a_leader_that_has_failed_comes_last_if_the_nodes_do_not_forward():
     endpoints = EndpointList([A, B], lambda: 0.0)
     write(endpoints, HIDDEN, "is silent", "serves")
-    assert [Way(A), Way(B), Way(HIDDEN)] == write(endpoints, HIDDEN, HIDDEN, "serves")
-    assert [Way(HIDDEN, True)] == write(endpoints, "serves")
+    assert [Route(A), Route(B), Route(HIDDEN)] == write(endpoints, HIDDEN, HIDDEN, "serves")
+    assert [Route(HIDDEN, True)] == write(endpoints, "serves")
 
 
 def test_failed_nodes_come_last_and_silent_ones_at_the_end():
@@ -68,9 +68,9 @@ def test_an_unreachable_leader_is_avoided_for_longer_each_time():
 
 
 def test_no_redirect_leads_from_https_to_http():
-    assert [Way("https://a:1", True), Way("https://a:1")] == write(EndpointList("https://a:1", lambda: 0.0), B)
+    assert [Route("https://a:1", True), Route("https://a:1")] == write(EndpointList("https://a:1", lambda: 0.0), B)
 
 
 def test_a_client_stays_with_endpoints_that_have_a_path():
     """The own port of the leader would bypass the application or proxy, and often cannot be reached."""
-    assert [Way(f"{A}/store")] == write(EndpointList(f"{A}/store", lambda: 0.0), HIDDEN)
+    assert [Route(f"{A}/store")] == write(EndpointList(f"{A}/store", lambda: 0.0), HIDDEN)

@@ -19,7 +19,7 @@ from tests.support.handshakes import (
     PASSWORD,
     TOKEN,
     USER,
-    Secured,
+    SecureCluster,
     curl,
     hraft,
     ipv6_tls,
@@ -133,7 +133,7 @@ def health_check(secured, code, node):
 
 
 def test_the_health_checks_of_the_containers(cluster):
-    secured, folder = Secured(cluster), ROOT / "docs" / "deploy"
+    secured, folder = SecureCluster(cluster), ROOT / "docs" / "deploy"
     of_image = json.loads((folder / "Containerfile").read_text("utf-8").partition("CMD \\\n")[2].splitlines()[0])[-1]
     of_compose = yaml.safe_load((folder / "compose.yaml").read_text("utf-8"))["services"]["node0"]["healthcheck"]["test"][-1]
     assert 0 == health_check(secured, of_image, secured.start())
@@ -146,7 +146,7 @@ def test_the_health_checks_of_the_containers(cluster):
 @needs_program("curl")
 @pytest.mark.parametrize("form", ["tcp", "tcp with --cert", "ssl", "unix", "unix with --cert"])
 def test_an_endpoint_of_twisted(cluster, tmp_path_factory, form):
-    secured, socket_path = Secured(cluster), tmp_path_factory.mktemp("unix") / "http"  # The path must be short.
+    secured, socket_path = SecureCluster(cluster), tmp_path_factory.mktemp("unix") / "http"  # The path must be short.
     node = secured.node(*(secured.certificate_options if "--cert" in form else ()))
     files = f"privateKey={secured.of_node.key}:certKey={secured.of_node.certificate}"
     endpoint = {
@@ -165,7 +165,7 @@ def test_an_endpoint_of_twisted(cluster, tmp_path_factory, form):
 @needs_program("curl")
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_a_haproxy_endpoint_has_the_address_of_the_client(cluster, scheme):
-    secured, log = Secured(cluster), cluster.folder / "access"
+    secured, log = SecureCluster(cluster), cluster.folder / "access"
     node = secured.node("--access-log", str(log), *(secured.certificate_options if scheme == "https" else ()))
     node.options += ("--haddr", f"haproxy:tcp:{node.http_port}:interface=127.0.0.1", "--haddr-adv", node.http_address)
     started(node)
@@ -187,7 +187,7 @@ def voters_count(secured, url):
 
 @pytest.mark.parametrize("family", ["ipv4", pytest.param("ipv6", marks=needs_ipv6)])
 def test_a_node_joins_with_certificates_and_a_token(cluster, family):
-    secured = Secured(cluster)
+    secured = SecureCluster(cluster)
     first, second = nodes = [secured.node(*secured.mutual_options, "--join-auth", secured.token_file) for _ in range(2)]
     address = first.http_address
     if family == "ipv6":
@@ -201,7 +201,7 @@ def test_a_node_joins_with_certificates_and_a_token(cluster, family):
 
 
 def test_a_node_without_https_joins_with_a_shared_secret_a_password_and_the_authorities_of_the_system(cluster):
-    secured = Secured(cluster)
+    secured = SecureCluster(cluster)
     secret = ("--raft-secret", secured.private_file("secret", "0123456789abcdef" * 4))
     url = f"https://{secured.start(*secret, *secured.certificate_options).http_address}"
     cluster.environment["SSL_CERT_FILE"] = secured.ca
@@ -211,7 +211,7 @@ def test_a_node_without_https_joins_with_a_shared_secret_a_password_and_the_auth
 
 @needs_haproxy
 def test_the_raft_ports_can_be_unix_sockets_behind_a_proxy(cluster, tmp_path_factory):
-    secured, folder = Secured(cluster), tmp_path_factory.mktemp("unix")
+    secured, folder = SecureCluster(cluster), tmp_path_factory.mktemp("unix")
     names = ("first", "second")
     configuration = "".join(
         f"listen {name}\n bind {{{name}_address}}\n mode tcp\n server node {folder / name}\n" for name in names

@@ -30,7 +30,7 @@ def test_data_crosses_a_narrow_link_about_once(situation: str, megabits: int, tm
     trial = subprocess.run([*NEW_NAMESPACE, "sh", "-c", TRIAL], capture_output=True, text=True)
     require("namespaces", trial.returncode == 0, f"cannot limit the bandwidth in a network namespace: {trial.stderr.strip()}")
 
-    program = [sys.executable, "-m", "tests.long.process.narrow_link", situation, str(megabits), str(tmp_path)]
+    program = [sys.executable, "-m", "tests.long.process.throttled_link", situation, str(megabits), str(tmp_path)]
     result = subprocess.run([*NEW_NAMESPACE, *program], cwd=ROOT, capture_output=True, text=True)
 
     assert result.returncode == 0, result.stderr

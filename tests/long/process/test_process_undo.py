@@ -11,7 +11,7 @@ from datetime import datetime, timezone
 import msgspec
 
 from hraft import BlockingClient, Credentials, Increment
-from hraft.cli.store.marks import is_mark
+from hraft.cli.store.checkpoints import is_mark
 from hraft.contrib.celery import _LastRun
 from tests.support.paths import ROOT
 from tests.support.processes import PATIENT, ProcessCluster, wait_until

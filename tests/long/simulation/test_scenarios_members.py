@@ -10,7 +10,7 @@ from hraft.raft.types import Role
 from hraft.simulation.__main__ import run
 from hraft.simulation.cluster import Cluster, PendingResult
 from hraft.simulation.machine.node import SimulatedNode
-from hraft.simulation.machine.shape import Selection
+from hraft.simulation.machine.world_config import Selection
 from tests.slow.simulation.scenario_cases import ScenarioCase, put
 
 

@@ -11,7 +11,7 @@ from hraft.raft.types import Role
 from hraft.simulation.__main__ import run
 from hraft.simulation.cluster import Cluster
 from hraft.simulation.machine.network import Faults
-from hraft.simulation.machine.shape import Selection
+from hraft.simulation.machine.world_config import Selection
 from hraft.simulation.nodes.faults import flapping, swizzle
 from tests.slow.simulation.scenario_cases import TIMEOUT_SECONDS, ScenarioCase, put
 

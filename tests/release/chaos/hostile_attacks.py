@@ -17,7 +17,7 @@ from typing import Any
 
 from hraft import limits
 from hraft.http.http1 import HTTP_CLOSE_TIMEOUT_SECONDS, REFUSED_LINGER_SECONDS
-from hraft.peers.connection import PEER_QUEUE_BYTES, PEER_SILENCE_SECONDS
+from hraft.peers.connection import PEER_IDLE_TIMEOUT_SECONDS, PEER_QUEUE_BYTES
 from hraft.peers.listener import PEER_HELLO_TIMEOUT_SECONDS
 from hraft.peers.wire import PEER_FRAME_BYTES
 from tests.release.chaos import hostile_clients as clients
@@ -68,9 +68,9 @@ ATTACKS: dict[str, Attack] = {
     "oversize-headers": Attack((clients.oversize_headers,), 20, _REFUSED_SECONDS),
     "oversize-bodies": Attack((clients.oversize_bodies,), 20, _REFUSED_SECONDS, 20 * limits.REQUEST_BODY_BYTES),
     "pipelines": Attack((clients.pipeline,), 20),
-    "garbage": Attack((peers.garbage,), 20, PEER_SILENCE_SECONDS),
-    "wrong-cluster": Attack((peers.wrong_cluster,), 20, PEER_SILENCE_SECONDS),
-    "endless-frames": Attack((peers.endless_frames,), 8, PEER_SILENCE_SECONDS, 4 * PEER_FRAME_BYTES),
+    "garbage": Attack((peers.garbage,), 20, PEER_IDLE_TIMEOUT_SECONDS),
+    "wrong-cluster": Attack((peers.wrong_cluster,), 20, PEER_IDLE_TIMEOUT_SECONDS),
+    "endless-frames": Attack((peers.endless_frames,), 8, PEER_IDLE_TIMEOUT_SECONDS, 4 * PEER_FRAME_BYTES),
     "replay": Attack((peers.replay,), 8),
     "silent-peers": Attack((peers.silent_peer,), 400, PEER_HELLO_TIMEOUT_SECONDS),
     "deaf-peer": Attack((peers.non_reading_peer,), 1, budget_bytes=PEER_QUEUE_BYTES),

@@ -7,7 +7,7 @@ from random import Random
 from hraft.errors import BadMessage
 from hraft.peers.interface import SnapshotChunk, SnapshotChunkResponse
 from hraft.peers.wire import decode_message, encode_message, serialized
-from hraft.raft.invariants import check_state, check_step, facts
+from hraft.raft.invariants import check_state, check_step, summarize_state
 from hraft.raft.types import (
     AppendEntriesResponse,
     EntryId,
@@ -23,8 +23,8 @@ from hraft.raft.types import (
 )
 from tests.release.fuzz.peer_targets import boxes_in, message_samples
 from tests.release.fuzz.target import Target, expect
+from tests.support.isolated_raft_node import accepted, append, command, heartbeat, log_of
 from tests.support.raft_actions import BEGINNINGS, act, begin
-from tests.support.raft_solo import accepted, append, command, heartbeat, log_of
 
 #: Calls of the node service, used instead of a message.
 _VERBS = (*("tick", "time out", "saved", "propose", "read", "add", "remove", "transfer", "snapshot failed", "compact"),)
@@ -40,7 +40,7 @@ def _step(data: bytes) -> None:
     solo.saves = not data or data[0] < 128
     sender = "n2"
     for box in boxes_in(data[1:])[0][:_EVENTS_COUNT]:
-        before = facts(solo.state)
+        before = summarize_state(solo.state)
         sender = box.get(b"from", sender.encode()).decode("utf-8", "replace")
         verb = box.get(b"verb")
         if verb is not None:
@@ -57,7 +57,7 @@ def _step(data: bytes) -> None:
                 reason = solo.node.step(Envelope(sender, "n1", message))
                 expect(reason is None or len(reason) > 10, f"no reason: {reason!r}")
         check_state(solo.state)
-        check_step(before, facts(solo.state))
+        check_step(before, summarize_state(solo.state))
         solo._settle()
 
 

@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, given, settings
 from hraft.kv.commands import GrantLease, OpenSession, Set, encode_command
 from hraft.web.openapi import description
 from tests.support.requirements import needs_library
-from tests.support.web_doubles import Served, WireTestCase
+from tests.support.web_doubles import SiteHarness, WireTestCase
 
 EXAMPLES_COUNT = 25
 
@@ -57,7 +57,7 @@ class _Node:
     """A node with sample data that answers prepared requests."""
 
     def __init__(self) -> None:
-        self.served = Served()
+        self.served = SiteHarness()
         self.served.node.is_fresh = True
         self.served.node.changes_members = True
         self.served.node.known_age_seconds = 0.1
@@ -103,7 +103,7 @@ class ConformanceTests(TestCase):
 
         names = ("not_a_server_error", "status_code_conformance", "content_type_conformance", "response_schema_conformance")
         checks = [getattr(known, name) for name in names]
-        routes = [route for route in Served().api.routes if str not in route.endpoint.responses.values()]
+        routes = [route for route in SiteHarness().api.routes if str not in route.endpoint.responses.values()]
         document = msgspec.json.decode(msgspec.json.encode(description(routes)))
         for found in schemathesis.openapi.from_dict(document).get_all_operations():
             operation = found.ok()

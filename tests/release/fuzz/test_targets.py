@@ -83,7 +83,7 @@ PLANTED: dict[str, tuple[str, Any]] = {
     "identity": ("hraft.storage.directory.LogCorrupted", KeyError),
     "entry": ("hraft.raft.codec.BadMessage", KeyError),
     "entries": ("hraft.raft.codec.BadMessage", KeyError),
-    "snapshot-description": ("hraft.raft.codec._checked", _unchecked),
+    "snapshot-description": ("hraft.raft.codec._require_canonical", _unchecked),
     "proposal": ("hraft.raft.codec.BadCommand", KeyError),
     "command": ("hraft.kv.commands.BadCommand", KeyError),
     "result": ("hraft.kv.results.BadMessage", KeyError),

@@ -22,7 +22,7 @@ from tests.release.fuzz.peer_targets import no_defects
 from tests.release.fuzz.store_targets import command_samples
 from tests.release.fuzz.target import Target, expect, same
 from tests.support.http1_exchanges import REQUESTS, Exchange, answered
-from tests.support.web_doubles import Served
+from tests.support.web_doubles import SiteHarness
 
 _CONNECTION_BYTES = 4096
 _BODIES = (
@@ -70,7 +70,7 @@ def _connection(data: bytes) -> None:
 
 def _request(data: bytes) -> None:
     """The first line is a path parameter and a query, the second a header, the rest a body. All routes and methods are called."""
-    served = Served()
+    served = SiteHarness()
     served.node.put(Set(b"foo", b"bar"))
     rest, header, body = (*data.split(b"\n", 2), b"", b"")[:3]
     parameter, _, query = rest.partition(b"?")

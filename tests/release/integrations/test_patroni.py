@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.handshakes import TOKEN, Secured, hraft
+from tests.support.handshakes import TOKEN, SecureCluster, hraft
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.processes import Node, ProcessCluster, wait_until
@@ -219,7 +219,7 @@ def _walk(cluster: ProcessCluster, servers: Servers) -> None:
 
 def test_the_settings_for_tls_and_a_user(cluster: ProcessCluster) -> None:
     """patronictl has the same client of the store as Patroni, and needs no PostgreSQL."""
-    secured = Secured(cluster)
+    secured = SecureCluster(cluster)
     node = secured.start(*secured.certificate_options)
     page = PAGE.read_text("utf-8")
     [user] = re.findall(r"users add .*", page)

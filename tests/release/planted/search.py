@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import hraft
 from hraft.simulation.__main__ import run_quietly
-from hraft.simulation.machine.shape import Selection
+from hraft.simulation.machine.world_config import Selection
 from tests.release.planted.bugs import Bug
 from tests.support.paths import ROOT
 

@@ -92,7 +92,7 @@ def change_to(number):
 
 def reconnect():
     client._wrapped._caller.driver._idle.clear()
-    settings._slot.follower._watch._stream.close()
+    settings._slot.synchronizer._watch._stream.close()
 
 
 logged, changes = SimpleQueue(), SimpleQueue()

@@ -44,7 +44,7 @@ def test_nobody_reads(client):
     """`on_change` is called all the same, and may call `sync`."""
     seen = SimpleQueue()
     mirror = client.mirror("unread/", on_change=lambda _: seen.put(mirror.sync() or mirror["a"].text))
-    blocking_driver.run(mirror._slot.follower.attempted.wait(60))
+    blocking_driver.run(mirror._slot.synchronizer.attempted.wait(60))
     client.put("unread/a", "1")
     assert "1" == seen.get(timeout=60)
 
@@ -74,7 +74,7 @@ def test_a_wrong_value_at_the_start(client):
     block = client.mirror("wrong/", model=Settings)
     with pytest.raises(InvalidSettings), block:
         pass
-    assert not block._slot.follower.followers
+    assert not block._slot.synchronizer.followers
     settings = client.mirror("wrong/", model=Settings)
     with pytest.raises(InvalidSettings, match="wrong/first"):
         _ = settings.value
@@ -94,7 +94,7 @@ def test_a_validator_that_exits_does_not_end_the_thread(client, monkeypatch):
             if self.number == 1:
                 sys.exit("wrong number")
 
-    monkeypatch.setattr("hraft.client.mirrors.follower.MIRROR_REFUSED_SECONDS", 0.01)
+    monkeypatch.setattr("hraft.client.mirrors.synchronizer.MIRROR_REFUSED_SECONDS", 0.01)
     seen = SimpleQueue()
     with client.mirror("exits/", model=Exiting):
         for number in (1, 2):
@@ -108,7 +108,7 @@ def test_started_without_nodes(node, monkeypatch):
     node.kill()
     with BlockingClient(node.url, deadline_seconds=0.1) as client:
         mirror = client.mirror("late/")
-        attempted, waits = mirror._slot.follower.attempted, []
+        attempted, waits = mirror._slot.synchronizer.attempted, []
         wait = attempted.wait
         monkeypatch.setattr(attempted, "wait", lambda seconds: waits.append(seconds) or wait(seconds))
         try:
@@ -222,7 +222,7 @@ with client.mirror("outage/", model=Settings, start_timeout_seconds=3600, on_cha
     print("loaded", flush=True)
     input()
     if not os.fork():
-        type(plain._slot.follower).sync = None  # It would wait for a node.
+        type(plain._slot.synchronizer).sync = None  # It would wait for a node.
         print(plain["number"].text, typed.value.number, 0 < typed.age_seconds < 3600, flush=True)
         print(changes.get().events[0].previous.text, typed.value.number, flush=True)
         os._exit(0)
@@ -249,11 +249,11 @@ def test_a_child_has_the_content_of_its_parent_in_an_outage_and_catches_up(node)
 
 def test_the_first_read_does_not_wait_for_nodes_that_are_known_to_be_down(node, client, monkeypatch):
     mirror = client.mirror("down/")
-    blocking_driver.run(mirror._slot.follower.attempted.wait(60))
+    blocking_driver.run(mirror._slot.synchronizer.attempted.wait(60))
     node.kill()
     try:
-        wait_until(lambda: mirror._slot.follower.is_cut_off(1), "the mirror misses its node")
-        monkeypatch.setattr(mirror._slot.follower, "sync", None)
+        wait_until(lambda: mirror._slot.synchronizer.is_cut_off(1), "the mirror misses its node")
+        monkeypatch.setattr(mirror._slot.synchronizer, "sync", None)
         assert {} == dict(mirror)
     finally:
         node.start()

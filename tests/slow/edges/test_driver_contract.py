@@ -283,7 +283,7 @@ def test_on_change_goes_on_if_its_task_is_cancelled_before_its_first_step(hraft_
     async def main():
         changed = asyncio.Event()
         async with AsyncioClient() as client, client.mirror("a", on_change=lambda _: changed.set()) as mirror:
-            follower = mirror._slot.follower
+            follower = mirror._slot.synchronizer
             follower._changes.add(1, [Event("delete", b"a", 1, None, None)])
             follower._changes.deliver()
             _cancel_other_tasks()

@@ -35,7 +35,7 @@ class Site:
             self.scheme, self.options["cacert"] = "https", certificates.ca()
         self.first, self.second = TcpProxy(), TcpProxy()
         self.leader = self._start(cluster, self.first, [])
-        self.follower = self._start(cluster, self.second, [self.leader])
+        self.synchronizer = self._start(cluster, self.second, [self.leader])
 
     def _start(self, cluster, proxy, join):
         node = cluster.node("--inmem", *PATIENT, "--haddr-adv", f"localhost:{proxy.port}", join=join).start()
@@ -44,7 +44,7 @@ class Site:
         return node
 
     def reset(self):
-        for proxy, node in ((self.first, self.leader), (self.second, self.follower)):
+        for proxy, node in ((self.first, self.leader), (self.second, self.synchronizer)):
             proxy.refuse()
             wait_until(lambda proxy=proxy: not proxy.open, "the connections have ended")
             proxy.serve(node.http_port)
@@ -106,7 +106,7 @@ async def the_proxy_of_the_leader_stalls(client, site):
 
 
 async def the_address_of_the_leader_leads_to_a_follower(client, site):
-    site.first.serve(site.follower.http_port)
+    site.first.serve(site.synchronizer.http_port)
     site.second.refuse()
     await count_once(client)
 

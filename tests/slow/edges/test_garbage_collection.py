@@ -10,7 +10,7 @@ import pytest
 
 from hraft.server import tap
 from hraft.server.service import HraftService
-from tests.support.held_thread import DeafReactor
+from tests.support.manual_thread import NullReactor
 from tests.support.web_doubles import Client, get
 
 PORTS = (
@@ -46,7 +46,7 @@ def options() -> tap.Options:
     return parsed
 
 
-def watching_clients(service: HraftService, reactor: DeafReactor) -> list[Client]:
+def watching_clients(service: HraftService, reactor: NullReactor) -> list[Client]:
     reactor.pump([0.1] * 20)
     clients = [Client(service._site) for _ in range(CONNECTIONS_COUNT)]
     for client in clients:
@@ -58,7 +58,7 @@ def watching_clients(service: HraftService, reactor: DeafReactor) -> list[Client
 
 
 def test_a_node_with_many_clients_never_visits_old_objects(generations: list[int]) -> None:
-    reactor = DeafReactor()
+    reactor = NullReactor()
     process: Any = tap.makeService(options(), reactor)
     process.startService()
     [service] = process
@@ -73,7 +73,7 @@ def test_a_node_with_many_clients_never_visits_old_objects(generations: list[int
 
 
 def test_an_embedded_node_leaves_the_collector_alone(generations: list[int]) -> None:
-    reactor, thresholds = DeafReactor(), gc.get_threshold()
+    reactor, thresholds = NullReactor(), gc.get_threshold()
     service = HraftService(reactor, options().settings)
     service.startService()
     watching_clients(service, reactor)

@@ -14,7 +14,7 @@ from hraft.kv.commands import Set
 from tests.http import test_site
 from tests.slow.edges import test_http1
 from tests.support import web_doubles
-from tests.support.web_doubles import Served, TlsClient, get
+from tests.support.web_doubles import SiteHarness, TlsClient, get
 from tests.web.store import test_hraftd_contract, test_kv
 
 #: These compare no answers of their own, or ask thousands of connections.
@@ -50,7 +50,7 @@ class TlsAloneTests(TestCase):
     """A site whose clients are under TLS."""
 
     def setUp(self) -> None:
-        self.served = Served()
+        self.served = SiteHarness()
         self.client = TlsClient(self.served.site)
         self.addCleanup(lambda: self.assertEqual([], self.served.clock.getDelayedCalls()))
 
@@ -73,7 +73,7 @@ class TlsAloneTests(TestCase):
 
     def test_a_refusal_before_the_handshake_is_delivered(self) -> None:
         """One client too many is refused under TLS, too: what is written before the handshake must not stop it."""
-        served = Served(connections_count=0)
+        served = SiteHarness(connections_count=0)
         with patch.multiple("hraft.http.site", GUESTS_COUNT=0, SPARE_GUESTS_COUNT=0):
             client = TlsClient(served.site)
         self.assertIn(b"too_many_connections", client.received())

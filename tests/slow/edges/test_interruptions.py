@@ -11,7 +11,13 @@ import pytest_twisted
 from twisted.internet import defer, reactor, task
 
 from hraft import AsyncioClient, TwistedClient
-from tests.support.interruptions import EVENTS, RECIPES, Surroundings, judge_lines, judge_waits
+from tests.support.interruptions import (
+    EVENTS,
+    RECIPES,
+    InterruptionEnvironment,
+    check_interruptions_at_lines,
+    check_interruptions_at_waits,
+)
 
 pytestmark = pytest.mark.parametrize("recipe", RECIPES)
 
@@ -23,22 +29,22 @@ TWISTED = SimpleNamespace(
 
 @pytest.fixture
 def surroundings(cluster, monkeypatch):
-    with closing(Surroundings(cluster, monkeypatch)) as made:
+    with closing(InterruptionEnvironment(cluster, monkeypatch)) as made:
         yield made
 
 
 def test_some_lines_of_a_blocking_program(surroundings, recipe):
     for event in ("interrupt", "close"):
-        assert judge_lines(surroundings, recipe, event, stride=151)
+        assert check_interruptions_at_lines(surroundings, recipe, event, stride=151)
 
 
 def test_each_wait_with_asyncio(surroundings, recipe):
     with ThreadPoolExecutor(1) as thread:  # This one may have the event loop of Twisted's asyncio reactor.
         for event in EVENTS:
-            assert thread.submit(asyncio.run, judge_waits(surroundings, recipe, event, ASYNCIO)).result()
+            assert thread.submit(asyncio.run, check_interruptions_at_waits(surroundings, recipe, event, ASYNCIO)).result()
 
 
 @pytest_twisted.ensureDeferred
 async def test_each_wait_with_twisted(surroundings, recipe):
     for event in EVENTS:
-        assert await judge_waits(surroundings, recipe, event, TWISTED)
+        assert await check_interruptions_at_waits(surroundings, recipe, event, TWISTED)

@@ -59,7 +59,7 @@ HOPELESS = {
     "nobody reads stderr any more": "reading, writing = os.pipe(); os.close(reading); os.dup2(writing, 2)",
     "the log fails": "def finish_log(seconds): raise OSError(5, 'Input/output error')",
     "no thread can be started": "threading.Thread.start = lambda thread: 1 / 0",
-    "the disk of the log hangs": "process.LAST_WORDS_SECONDS = 0.01; finish_log = lambda seconds: threading.Event().wait()",
+    "the disk of the log hangs": "process.EXIT_FLUSH_SECONDS = 0.01; finish_log = lambda seconds: threading.Event().wait()",
 }
 
 
@@ -90,7 +90,7 @@ class MemoryTests(SynchronousTestCase):
     def test_garbage_collection_skips_objects_of_the_start(self) -> None:
         """Otherwise each full collection spends tens of milliseconds on modules and classes that are never freed."""
         script = (
-            "import gc, hraft.server.tap; from hraft.server.process import settle_memory; settle_memory()\n"
+            "import gc, hraft.server.tap; from hraft.server.process import freeze_startup_objects; freeze_startup_objects()\n"
             "print(gc.get_freeze_count() > 10_000, len(gc.get_objects()) < 1000, gc.get_threshold()[:2])"
         )
         done = subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, text=True, timeout=120)
@@ -100,7 +100,7 @@ class MemoryTests(SynchronousTestCase):
     def test_free_memory_is_returned_to_the_system(self) -> None:
         """Otherwise a node would keep the memory of its log forever, after a snapshot has replaced the log."""
         script = (
-            "from pathlib import Path; from hraft.server.process import return_memory; return_memory()\n"
+            "from pathlib import Path; from hraft.server.process import configure_malloc; configure_malloc()\n"
             "def pages(): return int(Path('/proc/self/statm').read_text().split()[1])\n"
             "bytes(1 << 20); before, log, state = pages(), [], []\n"
             "for _ in range(200): log.append(b'x' * 250_000); state.append(bytes(2_000))\n"
@@ -120,15 +120,15 @@ class FilesTests(SynchronousTestCase):
     """How many files may be open decides how many clients a node can take."""
 
     def limits_after(self, wanted_count: int, soft: int, hard: int) -> list[int]:
-        """Return the usable files and the soft and hard limits after `allow_files`.
+        """Return the usable files and the soft and hard limits after `raise_open_files_limit`.
 
         This runs in a subprocess, because a lowered hard limit cannot be raised again.
         """
         code = (
             "import resource, sys; from hraft.server.process import files_count\n"
-            "from hraft.operating_system.processes import allow_files\n"
+            "from hraft.operating_system.processes import raise_open_files_limit\n"
             "from twisted.internet.task import Clock\n"
-            f"resource.setrlimit(resource.RLIMIT_NOFILE, ({soft}, {hard})); allow_files({wanted_count})\n"
+            f"resource.setrlimit(resource.RLIMIT_NOFILE, ({soft}, {hard})); raise_open_files_limit({wanted_count})\n"
             "print(files_count(Clock()), *resource.getrlimit(resource.RLIMIT_NOFILE))"
         )
         done = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True, timeout=120)

@@ -35,7 +35,7 @@ from hraft.storage.snapshots import encode
 from hraft.storage.storage import Storage
 from hraft.web.startup import StartupApi
 from tests.cli.offline_samples import run
-from tests.support.held_thread import DeafReactor
+from tests.support.manual_thread import NullReactor
 from tests.support.options import parse
 from tests.support.simulated_thread import SimulatedThread
 
@@ -73,7 +73,7 @@ class Node:
     """A started node. Raises HraftError if it refuses to start."""
 
     def __init__(self, path, *options):
-        self.path, self.reactor, self.halted = path, DeafReactor(), []
+        self.path, self.reactor, self.halted = path, NullReactor(), []
         settings = parse("--id", "n", "--no-etcd", *options, str(path))
         self.service = HraftService(self.reactor, settings, halt=self.halted.append)
         self.service.startService()

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from hraft.server.join_client import SECONDS_BETWEEN_WORDS
+from hraft.server.join_client import PROGRESS_LOG_SECONDS
 from hraft.storage.directory import DataDirectory, Identity
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
@@ -52,7 +52,7 @@ def test_before_the_target_is_up(cluster: ProcessCluster) -> None:
     joiner.wait_until_started()
     cluster.write("a", "1")
     joiner.wait_for_value("a", "1")
-    assert joiner.log().count("retrying") <= 2 + (time.monotonic() - began) / SECONDS_BETWEEN_WORDS
+    assert joiner.log().count("retrying") <= 2 + (time.monotonic() - began) / PROGRESS_LOG_SECONDS
 
 
 @pytest.mark.scenario("M20")

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from hraft.operating_system.processes import allow_files
+from hraft.operating_system.processes import raise_open_files_limit
 from tests.support.processes import PATIENCE_SECONDS, Node, ProcessCluster, wait_until
 from tests.support.requirements import needs_program, require
 
@@ -141,7 +141,7 @@ def test_a_thousand_watchers(cluster: ProcessCluster) -> None:
 
     All receive events while the node accepts writes.
     """
-    allow_files(WATCHERS_COUNT + 500)
+    raise_open_files_limit(WATCHERS_COUNT + 500)
     require("open-files", resource.getrlimit(resource.RLIMIT_NOFILE)[1] >= 2500, "raise `ulimit -Hn`")
     node = cluster.node().start().wait_until_started()
     waiting: dict[socket.socket, tuple[bytes, bytes]] = {}

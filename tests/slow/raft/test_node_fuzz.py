@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hraft.raft.invariants import check_state, check_step, facts
+from hraft.raft.invariants import check_state, check_step, summarize_state
 from hraft.raft.types import (
     AppendEntries,
     AppendEntriesResponse,
@@ -26,8 +26,8 @@ from hraft.raft.types import (
     TimeoutNow,
 )
 from hraft.study.cluster import voters
+from tests.support.isolated_raft_node import IsolatedRaftNode, command, log_of
 from tests.support.raft_actions import BEGINNINGS, act, begin
-from tests.support.raft_solo import Solo, command, log_of
 
 NAMES = ("n1", "n2", "n3", "n4", "")
 
@@ -91,7 +91,7 @@ verbs = st.sampled_from(
 
 
 class StepFuzzTests(TestCase):
-    def applied(self, solo: Solo) -> list[int]:
+    def applied(self, solo: IsolatedRaftNode) -> list[int]:
         """Applied entries are gapless, but for what a snapshot stands for."""
         indexes = [entry.index for entry in solo.committed]
         return list(range(1, len(indexes) + 1)) if indexes == sorted(set(indexes)) else indexes
@@ -104,14 +104,14 @@ class StepFuzzTests(TestCase):
         solo = begin(beginning)
         solo.saves = saves
         for event in events:
-            before = facts(solo.state)
+            before = summarize_state(solo.state)
             if isinstance(event, str):
                 act(solo, event)
             else:
                 reason = solo.node.step(event)
                 self.assertTrue(reason is None or len(reason) > 10, reason)
             check_state(solo.state)
-            check_step(before, facts(solo.state))
+            check_step(before, summarize_state(solo.state))
             solo._settle()
             self.assertEqual(list(range(1, len(solo.committed) + 1)), self.applied(solo))
 
@@ -120,7 +120,7 @@ class StepFuzzTests(TestCase):
     @given(st.lists(envelopes.filter(lambda drawn: isinstance(drawn.message, AppendEntries | InstallSnapshot)), max_size=20))
     def test_l10_what_is_committed_stays(self, events: list[Envelope]) -> None:
         """No message, however wrong, takes a committed entry out of the log, or applies another in its place."""
-        solo = Solo(log_of(1, 1, 2))
+        solo = IsolatedRaftNode(log_of(1, 1, 2))
         for event in events:
             commit_index = solo.node.commit_index
             log = solo.state.log

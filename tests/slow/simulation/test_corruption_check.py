@@ -13,11 +13,11 @@ from hraft.errors import PeerUnreachable
 from hraft.kv.history import History
 from hraft.kv.store import KeyValueStore
 from hraft.node.health import STATE_DIFFERS, Alarm
-from hraft.node.interface import Precautions
+from hraft.node.interface import BackgroundChecks
 from hraft.peers.interface import CompareState
 from tests.support.node_clusters import EAGER, Cluster, Member, Outcome, set_command
 
-CHECKED = Precautions(check_interval_seconds=5.0, release="1")
+CHECKED = BackgroundChecks(check_interval_seconds=5.0, release="1")
 
 
 def spoil(member: Member, value: bytes = b"spoilt") -> None:
@@ -172,7 +172,7 @@ class CorruptionCheckTests(TestCase):
         """Different releases may serialize the same state differently, so different hashes prove nothing."""
         other = self.cluster.followers()[0]
         other.crash()
-        other.start(precautions=Precautions(check_interval_seconds=5.0, release="2"))
+        other.start(precautions=BackgroundChecks(check_interval_seconds=5.0, release="2"))
         self.cluster.settle()
         spoil(other)
         self.cluster.run(21.0)

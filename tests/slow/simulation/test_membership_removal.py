@@ -6,7 +6,7 @@ import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.errors import NodeRemoved
-from hraft.node.interface import Precautions
+from hraft.node.interface import BackgroundChecks
 from hraft.peers.interface import MemberChange
 from hraft.raft.types import PreVote
 from tests.support.node_clusters import Cluster, Outcome, set_command
@@ -100,7 +100,7 @@ class RemovalTests(SynchronousTestCase):
 
 class ReapingTests(SynchronousTestCase):
     def reaping(self, voters_count: int, after_seconds: float | None = 20.0) -> Cluster:
-        return Cluster(precautions=Precautions(reap_after_seconds=after_seconds)).bootstrap(voters_count)
+        return Cluster(precautions=BackgroundChecks(reap_after_seconds=after_seconds)).bootstrap(voters_count)
 
     def voters(self, cluster: Cluster) -> list[str]:
         return sorted(cluster.the_leader().service.status().configuration.voters)

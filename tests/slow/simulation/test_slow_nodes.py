@@ -10,7 +10,7 @@ from hraft.client.drivers.interface import CONNECT_TIMEOUT, NoResponse, NotSent
 from hraft.client.routing.probes import PROBE_PATH
 from hraft.client.wire.messages import Response
 from hraft.simulation.hosting.client_driver import SimulatedClient
-from hraft.simulation.hosting.connections import Fate
+from hraft.simulation.hosting.connections import PacketOutcome
 from tests.support.simulated_fleet import Fleet, Program
 
 
@@ -376,7 +376,7 @@ def test_a_call_for_a_lease_that_is_lost_on_busy_nodes_is_repeated_in_time(
         await client.put("held", "yes")
         probes.overloaded_until, urls = float("inf"), probes.endpoints.in_order()
         probes.check_members = lambda url: None  # As behind a balancer.
-        routes.fate = lambda connection, is_response: Fate.FORGET if is_response else Fate.ARRIVE
+        routes.fate = lambda connection, is_response: PacketOutcome.FORGET if is_response else PacketOutcome.ARRIVE
         later(1 + seconds / 4, delattr, routes, "fate")
         if lost_probe_share is not None:
             for url in urls:

@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.testing import AccumulatingProtocol
 from twisted.logger import capturedLogs
 
-from hraft.cli.backup.data_directory import read_contents, verdicts_of
+from hraft.cli.backup.data_directory import diagnose_contents, read_contents
 from hraft.cli.backup.recovery import planned_recovery
 from hraft.errors import DirectoryUnusable, ProposalDropped, ReadFailed
 from tests.support.machines import Network, Process
@@ -216,7 +216,7 @@ def test_a_node_that_has_shut_down_does_not_serve_while_the_other_is_down(networ
     winner.kill()
     with pytest.raises(DirectoryUnusable, match=f"because of {other} at 10.0.0.1:11000.*hraft recover"):
         start(1, options=options)
-    [verdict] = [each for each in verdicts_of(read_contents(str(tmp_path / "1"))) if each.is_damage]
+    [verdict] = [each for each in diagnose_contents(read_contents(str(tmp_path / "1"))) if each.is_damage]
     assert "superseded.json" in verdict.problem
 
     (tmp_path / "1").rename(tmp_path / "kept")

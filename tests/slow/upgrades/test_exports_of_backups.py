@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from hraft.cli.backup.backup_reading import lasting_values
+from hraft.cli.backup.backup_reading import values_without_lease
 from hraft.cli.printing import field_bytes
 from tests.releases import RELEASES, unpack_data
 
@@ -16,4 +16,4 @@ def test_the_backups_of_a_release_are_read(release, tmp_path):
         pairs = expected[backup.stem.removesuffix("_backup")]["kvs"]
         values = {field_bytes(pair, "key"): field_bytes(pair, "value") for pair in pairs if not pair.get("lease")}
         assert values
-        assert values == lasting_values(str(backup), b"", None)
+        assert values == values_without_lease(str(backup), b"", None)

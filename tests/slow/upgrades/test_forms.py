@@ -14,7 +14,7 @@ from hraft.kv.commands import Command
 from tests.slow.upgrades.generated_forms import OF_THE_LEADER, WITHOUT_SESSION, form_of, generated
 from tests.slow.upgrades.route_forms import ROUTE_FORMS
 from tests.support.declared_commands import declared
-from tests.support.web_doubles import FakeLeaseClock, FakeNode, Served
+from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness
 
 #: The node sets these fields, or they are always set.
 NOT_FROM_REQUESTS = {"User.index is not 0", "Once.line is not b''", "Put.only_live is not False"}
@@ -39,7 +39,7 @@ def test_commands_are_generated_that_feature_level_1_gets_wrong():
 @pytest.fixture(scope="module")
 def routes():
     node = FakeNode()
-    return Served(node=node, extensions=lambda hub: [EtcdApi(EtcdService(node, FakeLeaseClock(node)), hub)]).api.routes
+    return SiteHarness(node=node, extensions=lambda hub: [EtcdApi(EtcdService(node, FakeLeaseClock(node)), hub)]).api.routes
 
 
 def route_of(request, routes):

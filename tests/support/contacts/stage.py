@@ -42,7 +42,7 @@ def threads_count() -> int:
     return sum(not thread.name.startswith(HOST_THREADS) for thread in threading.enumerate())
 
 
-class Witness:
+class IndependentClient:
     """Another client, which shares no code with the one that is judged, and keeps no connection."""
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class Stage:
         self.host = host
         self.name = name
         self.folder = folder
-        self.witness = Witness()
+        self.witness = IndependentClient()
         self.client = None
         #: False after a fork or after closing all descriptors, when the client may have to leave some of them open.
         self.counts_descriptors = True

@@ -24,7 +24,7 @@ from hraft.etcd.service import EtcdService
 from hraft.http.site import HttpSite
 from hraft.kv.commands import Command, GrantLease, Put, Transaction, encode_command
 from hraft.kv.growth import may_grow, most_growth_bytes
-from hraft.node.interface import Precautions, Quota, Timing
+from hraft.node.interface import BackgroundChecks, Quota, Timing
 from hraft.server.lease_expiry import LeaseClock
 from hraft.server.security import ClusterUsers
 from hraft.simulation.machine.network import Network
@@ -49,7 +49,7 @@ class Node:
         reactor: Any = EPollReactor(slowdown, counts_copies)
         self.reactor, self.work = reactor, Work()
         quota = Quota(1 << 40, attrgetter("size_bytes"), most_growth_bytes, may_grow)
-        self.cluster = Cluster(precautions=Precautions(quota=quota), timing=Timing(election_timeout_ticks=100))
+        self.cluster = Cluster(precautions=BackgroundChecks(quota=quota), timing=Timing(election_timeout_ticks=100))
         self.cluster.clock, self.cluster.network = reactor, Network(reactor, Random(1))
         self.service = service = self._start("node0", bootstrap=True)
         self.site = site = HttpSite(SimpleNamespace(cluster=b""), reactor)

@@ -15,7 +15,7 @@ from hraft.raft.types import Configuration
 from hraft.server.bootstrap import Bootstrap, DiscoveryReply
 from hraft.web.guard import Guard, Hosts
 from hraft.web.startup import StartupApi
-from tests.support.held_thread import HeldThread
+from tests.support.manual_thread import ManualThread
 from tests.support.users_doubles import EVERYBODY, USERS, at_once
 from tests.support.web_doubles import Client, WireTestCase, get
 
@@ -169,7 +169,7 @@ class WaitingTests(SynchronousTestCase):
 
     def test_a_client_that_hangs_up_while_its_password_is_hashed(self) -> None:
         """Nothing is logged."""
-        thread, clock = HeldThread(), Clock()
+        thread, clock = ManualThread(), Clock()
         self.api.guard = Guard(Hosts(), Logins(USERS, thread, clock.seconds))
         client = Client(HttpSite(self.api, clock))
         client.send(get("/", f"Authorization: {EVERYBODY['admin']}"))

@@ -18,13 +18,13 @@ from hraft.kv.commands import GrantLease, OpenSession, Set, SetMany, encode_comm
 from hraft.metrics import DiskCounters, Histogram, Traffic
 from hraft.net.certificates import Expiry
 from hraft.node.health import DISK_FULL, SPLIT_BRAIN, Alarm
-from hraft.node.service import Counts
+from hraft.node.service import NodeMetrics
 from hraft.raft.types import FollowerStatus
 from hraft.server.process import ReactorStalls
 from hraft.storage.files import DiskUse
 from hraft.web.admin.prometheus import METRICS
 from tests.support.counted_calls import calls_in
-from tests.support.web_doubles import Served, WireTestCase
+from tests.support.web_doubles import SiteHarness, WireTestCase
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -49,7 +49,7 @@ class FakePeers:
 
 
 class MetricsTests(WireTestCase):
-    def use(self, served: Served) -> None:
+    def use(self, served: SiteHarness) -> None:
         self.client.hang_up()
         self.served, self.client = served, served.connect()
 
@@ -115,14 +115,14 @@ class MetricsTests(WireTestCase):
         saves = Histogram()
         for seconds in (0.0004, 0.001, 0.0011, 99.0):
             saves.observe(seconds)
-        self.node.counted = Counts(
+        self.node.counted = NodeMetrics(
             elections_count=2, proposals={"applied": 5}, saves=saves, disk=DiskUse(100, 20, 3), disk_reserve_bytes=64
         )
         disk = DiskCounters(lambda: 0.0)
         disk.wrote(12)
         stalls = ReactorStalls(Clock(), 0.02)
         stalls.longest_seconds, stalls.stalls_count, stalls.stalled_seconds = 0.25, 3, 0.5
-        self.use(Served(node=self.node, disk=disk, peers=FakePeers(), stalls=stalls, certificates=[FakeCertificate()]))
+        self.use(SiteHarness(node=self.node, disk=disk, peers=FakePeers(), stalls=stalls, certificates=[FakeCertificate()]))
         values = self.values()
         expected = {
             "hraft_alarm{kind=disk_full}": 1,
@@ -179,7 +179,7 @@ class MetricsTests(WireTestCase):
 
     def test_two_nodes_of_one_process(self) -> None:
         """An application may embed several: nothing of the library's is shared, so neither counts for the other."""
-        other = Served()
+        other = SiteHarness()
         self.ask("GET", "/v1/kv/a")
         self.assertEqual([], [route for route in other.api.counters.routes if any(route.counts)])
 

@@ -10,7 +10,7 @@ import pytest
 from hraft import limits
 from hraft.auth.users import hash_password, hash_token, is_password
 from tests.support.users_doubles import USERS, SharedUsers, basic
-from tests.support.web_doubles import FakeApplied, Served, get
+from tests.support.web_doubles import FakeApplied, SiteHarness, get
 from tests.web.admin.users_cases import BOB, DONE, site
 
 #: The fixtures that pytest must find in this module.
@@ -157,6 +157,6 @@ def test_o15_during_an_upgrade(site: SharedUsers) -> None:
 
 def test_without_authentication() -> None:
     """Users would only seem to protect the node, and anyone could become an admin for later."""
-    client = Served().connect()
+    client = SiteHarness().connect()
     client.send(get("/v1/users"))
     assert b"start all nodes with --auth" in client.received()

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from hraft.cooperative_scheduler import run_to_completion
 from hraft.errors import (
     BadCommand,
     HraftError,
@@ -21,7 +22,6 @@ from hraft.errors import (
 from hraft.http.messages import go_json
 from hraft.kv.commands import Delete, Set, SetMany
 from hraft.kv.results import Refused, Written, encode_result
-from hraft.long_work import at_once
 from hraft.web.bodies import STEP_BYTES
 from hraft.web.store.hraftd import _large
 from tests.support.web_doubles import ApiTestCase, FakeApplied, FakeLeaderHint
@@ -326,5 +326,5 @@ class RoutingTests(ApiTestCase):
 @pytest.mark.parametrize("piece", ["é😀<\u2028".encode(), b'\xf0\x9f\x98a\xff"', b"\xf0\x9f"])
 def test_a_large_value_is_encoded_in_steps_as_it_would_be_at_once(piece):
     value = b"a" + piece * STEP_BYTES
-    assert go_json({"<k": value.decode("utf-8", "replace")}) == at_once(_large("<k", value)).body
+    assert go_json({"<k": value.decode("utf-8", "replace")}) == run_to_completion(_large("<k", value)).body
     assert len(piece) < len(list(_large("k", value)))

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from unittest import TestCase
 
 from hraft.kv.commands import Set
-from tests.support.web_doubles import Client, FakeLeaderHint, Served, get
+from tests.support.web_doubles import Client, FakeLeaderHint, SiteHarness, get
 
 NOTHING = b""
 
@@ -82,7 +82,7 @@ def exchange(client: Client, method_and_path: str, body: bytes | None) -> tuple[
 
 
 class HraftdContractTests(TestCase):
-    def check(self, row: Row, served: Served) -> None:
+    def check(self, row: Row, served: SiteHarness) -> None:
         """One row against one node."""
         status, headers, body = exchange(served.connect(), row.request, row.body_sent)
         self.assertEqual(row.ours or row.status, status)
@@ -101,8 +101,8 @@ class HraftdContractTests(TestCase):
             self.assertEqual(row.body, body)
             self.assertEqual("text/plain; charset=utf-8" if body else None, headers.get("Content-Type"))
 
-    def served(self) -> Served:
-        served = Served()
+    def served(self) -> SiteHarness:
+        served = SiteHarness()
         served.node.put(Set(b"foo", b"bar"))
         return served
 

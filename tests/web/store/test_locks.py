@@ -7,10 +7,10 @@ from unittest import mock
 
 import msgspec
 
+from hraft.cooperative_scheduler import run_to_completion
 from hraft.kv.commands import Put, Set, Transaction
 from hraft.kv.store import KeyValueStore
 from hraft.lock_keys import LockHolder, write_holder
-from hraft.long_work import at_once
 from hraft.web.store.locks import _listed
 from tests.support.counted_calls import calls_in
 from tests.support.web_doubles import WireTestCase
@@ -84,5 +84,5 @@ class LocksTests(WireTestCase):
         self.assertEqual((6, [0, 1]), (expected["count"], [each["waiting_count"] for each in expected["locks"]]))
         self.node.put(Set(b"other", b""))
         with mock.patch("hraft.web.store.locks.STEP_KEYS_COUNT", 2):
-            found = msgspec.json.decode(at_once(_listed(self.node.state_machine, b"", 2)).body)
+            found = msgspec.json.decode(run_to_completion(_listed(self.node.state_machine, b"", 2)).body)
         self.assertEqual((6, expected["locks"]), (found["count"], found["locks"]))

@@ -11,10 +11,10 @@ from hraft.http.site import connections_count
 from hraft.kv.commands import Set
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
-from hraft.web.store.watch_hub import Form
+from hraft.web.store.watch_hub import StreamFormat
 from tests.support.watch_cases import WatchTestCase, unchunked
 from tests.support.watch_doubles import delete, messages, put, put_many, store, told
-from tests.support.web_doubles import Served, get
+from tests.support.web_doubles import SiteHarness, get
 
 LINES = "Accept: application/x-ndjson"
 
@@ -61,7 +61,7 @@ class StreamTests(WatchTestCase):
         self.node.change(put("a"))
         self.served.clock.advance(0)
         self.served.site.drained()
-        lines = messages(self.received(client), Form.LINES)
+        lines = messages(self.received(client), StreamFormat.LINES)
         self.assertIn(b"Content-Type: application/x-ndjson", self.head.split(b"\r\n"))
         self.assertEqual(["progress", "change", "error"], [line["type"] for line in lines])
         self.assertEqual([0, 1, "stopping"], [lines[0]["revision"], lines[1]["revision"], lines[2]["code"]])
@@ -192,7 +192,7 @@ class BeginningTests(WatchTestCase):
 
     def test_watches_leave_connections_for_other_requests(self) -> None:
         """Watchers hold their connections; other clients must find one."""
-        self.served = Served(connections_count=4)
+        self.served = SiteHarness(connections_count=4)
         self.node = self.served.node
         for _ in range(3):
             self.watch()

@@ -8,7 +8,7 @@ from hraft import limits
 from hraft.http.problems import Problem
 from hraft.kv.commands import Compact
 from hraft.web.store.watch_hub import WatchFilter
-from tests.support.watch_doubles import Watched, change, delete, expected, messages, put, put_many, store, told
+from tests.support.watch_doubles import WatchHarness, change, delete, expected, messages, put, put_many, store, told
 from tests.web.store.watch_hub_cases import A_KEY, PREFIX, HubTestCase
 
 
@@ -41,7 +41,7 @@ class DeliveryTests(HubTestCase):
     def test_a_slow_watcher_does_not_skip_a_single_revision(self) -> None:
         """The history ends exactly one revision after its position, or at it."""
         for kept_revision, changes in ((2, []), (1, [(2, ["b=1"]), (3, ["c=1"])])):
-            self.watched = Watched(store(put("a"), put("b"), put("c"), remembers_count=3))
+            self.watched = WatchHarness(store(put("a"), put("b"), put("c"), remembers_count=3))
             stream = self.watched.watch(since=1, room_bytes=1)
             self.watched.change(*(put("d") for _ in range(kept_revision)))
             self.watched.settle()
@@ -90,7 +90,7 @@ class DeliveryTests(HubTestCase):
 
     def test_a_change_costs_those_who_do_not_see_it_nothing(self) -> None:
         """A thousand watchers of other keys: not one of them is looked at."""
-        self.watched = Watched(watchers_count=2000)
+        self.watched = WatchHarness(watchers_count=2000)
         streams = [self.watched.watch(WatchFilter(b"k%d" % number, None)) for number in range(1000)]
         seen: list[WatchFilter] = []
         self.patch(WatchFilter, "sees", lambda view, key: seen.append(view))
@@ -200,7 +200,7 @@ class SlowTests(HubTestCase):
 
     def test_a_watcher_too_far_behind_is_disconnected(self) -> None:
         """Its next change is no longer in the history, and a gap would be worse than an end."""
-        self.watched = Watched(store(remembers_count=3))
+        self.watched = WatchHarness(store(remembers_count=3))
         slow = self.watched.watch(room_bytes=1)
         for number in range(5):
             self.watched.change(put("a", str(number)))
@@ -292,7 +292,7 @@ class EndTests(HubTestCase):
 
     def test_impossible_watches_are_refused(self) -> None:
         """Before there is an answer: a gap, a revision that was never seen, one watcher too many."""
-        self.watched = Watched(store(remembers_count=2), watchers_count=1)
+        self.watched = WatchHarness(store(remembers_count=2), watchers_count=1)
         change(self.watched.store, *(put("a", str(number)) for number in range(9)))
         self.assertEqual("compacted", self.refusal(6))
         self.assertEqual("bad_revision", self.refusal(10))

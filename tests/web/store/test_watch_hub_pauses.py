@@ -7,11 +7,11 @@ from hraft.kv.commands import DeleteRange, Transaction
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
 from hraft.web.store.watch_hub import WatchFilter
-from tests.support.watch_doubles import Watched, change, put, told
+from tests.support.watch_doubles import WatchHarness, change, put, told
 
 
 def test_a_watcher_joins_its_group_although_rounds_never_stop():
-    watched = Watched()
+    watched = WatchHarness()
     watched.hub.delivering.slice_seconds = 0.0
     for _ in range(5):
         watched.watch()
@@ -25,7 +25,7 @@ def test_a_watcher_joins_its_group_although_rounds_never_stop():
 
 
 def large_deletion():
-    watched = Watched(KeyValueStore(StoreLimits(history_bytes=10_000)))
+    watched = WatchHarness(KeyValueStore(StoreLimits(history_bytes=10_000)))
     change(watched.store, *(put(f"large/{number}", "x" * 4000) for number in range(5)))
     return watched, Transaction((), (DeleteRange(b"large/", b"large0"),))
 
@@ -62,7 +62,7 @@ def test_watchers_do_not_change_the_replicated_history(later_count):
 
 
 def test_the_hub_keeps_up_with_writers_of_large_values_that_nobody_watches():
-    watched = Watched(KeyValueStore(StoreLimits(history_bytes=2_000_000)))
+    watched = WatchHarness(KeyValueStore(StoreLimits(history_bytes=2_000_000)))
     stream = watched.watch(WatchFilter(b"quiet", None))
     for _ in range(20):
         watched.change(*[put("large", "x" * 100_000)] * 8)
@@ -74,7 +74,7 @@ def test_the_hub_keeps_up_with_writers_of_large_values_that_nobody_watches():
 
 @pytest.mark.parametrize(("writes_count", "has_ended"), [(25, False), (40, True)])
 def test_writers_may_pass_the_history_while_a_change_is_sent_but_only_so_far(writes_count, has_ended):
-    watched = Watched(KeyValueStore(StoreLimits(history_events_count=10)))
+    watched = WatchHarness(KeyValueStore(StoreLimits(history_events_count=10)))
     watched.hub.delivering.slice_seconds = 0.0
     streams = [watched.watch() for _ in range(5)]
     for _ in range(3):

@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.kv.commands import prefix_end
 from hraft.web.store.watch_hub import WatchFilter
-from tests.support.watch_doubles import Watched
+from tests.support.watch_doubles import WatchHarness
 
 A_KEY, PREFIX = WatchFilter(b"a", None), WatchFilter(b"b/", prefix_end(b"b/"))
 
@@ -15,7 +15,7 @@ class HubTestCase(SynchronousTestCase):
     """Checks after each test that the hub has no timers left once all watchers are removed."""
 
     def setUp(self) -> None:
-        self.watched = Watched()
+        self.watched = WatchHarness()
         self.addCleanup(lambda: self.assertEqual([], self.left_over()))
 
     def left_over(self) -> list[object]:

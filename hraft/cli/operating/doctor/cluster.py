@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from hraft.cli.operating.doctor.findings import ADVICE_FOR_CONNECTIONS, Finding, Level
-from hraft.cli.operating.doctor.looks import Login, Look, of_main_cluster, to_check
+from hraft.cli.operating.doctor.node_reports import Login, NodeReport, of_main_cluster, to_check
 from hraft.cli.operating.doctor.split_brain import advice_in_split_brain
 from hraft.cli.operating.unreached_members import has_quorum, is_online
 from hraft.client.results import ClusterView
@@ -22,7 +22,7 @@ AGE_MS: Final = 5_000
 _ADVICE_FOR_FULL_DISK: Final = "its disk is full, so it may be unable to store new entries: docs/errors.md#disk_full"
 
 
-def findings_of_cluster(looks: Sequence[Look]) -> list[Finding]:
+def findings_of_cluster(looks: Sequence[NodeReport]) -> list[Finding]:
     """Run all cluster checks and return their findings. Causes are listed before their consequences."""
     # `caution` is empty unless there are signs of a split brain. If it is set, it replaces all advice to start, stop or replace a
     # node.
@@ -45,7 +45,7 @@ def _with_advice(findings: Iterator[Finding], advice: str) -> Iterator[Finding]:
         yield replace(finding, advice=advice) if advice and finding.advice else finding
 
 
-def _best_view(there: Sequence[Look]) -> ClusterView:
+def _best_view(there: Sequence[NodeReport]) -> ClusterView:
     """Return the leader's view of the cluster if it is available, or else that of another node.
 
     The leader is preferred because only the leader tracks the progress of all members.
@@ -54,7 +54,7 @@ def _best_view(there: Sequence[Look]) -> ClusterView:
     return views[0]
 
 
-def _reached(looks: Sequence[Look], caution: str) -> Iterator[Finding]:
+def _reached(looks: Sequence[NodeReport], caution: str) -> Iterator[Finding]:
     for look in looks:
         if look.is_refusal:
             advice = "pass credentials with --user, --password-file or --token-file"
@@ -85,7 +85,7 @@ def _advice_for(error: str, caution: str) -> str:
     return caution or "check its log; start it if it is not running, and check firewalls for its ports"
 
 
-def _leader(there: Sequence[Look]) -> Iterator[Finding]:
+def _leader(there: Sequence[NodeReport]) -> Iterator[Finding]:
     leaders = sorted({look.status["leader"]["id"] or "none" for look in there})
     terms = sorted({look.status["term"] for look in there})
     if leaders == ["none"]:
@@ -110,7 +110,7 @@ def _leader(there: Sequence[Look]) -> Iterator[Finding]:
         )
 
 
-def _apart(there: Sequence[Look]) -> set[str]:
+def _halted_members(there: Sequence[NodeReport]) -> set[str]:
     """Return the names of the members that are running but have stopped taking part in Raft.
 
     Such a member has lost log entries, or has entries that the leader's log contradicts.
@@ -124,13 +124,13 @@ def _apart(there: Sequence[Look]) -> set[str]:
     return {member for alarm in told for member in alarm["members"]}
 
 
-def _with_full_disks(there: Sequence[Look]) -> set[str]:
+def _with_full_disks(there: Sequence[NodeReport]) -> set[str]:
     alarms = [alarm for look in there for alarm in look.status.get("alarms") or ()]
     return {member for alarm in alarms if alarm["kind"] == "disk_full" for member in alarm["members"]}
 
 
-def _progress(there: Sequence[Look]) -> Iterator[Finding]:
-    apart = _apart(there)  # These members are skipped here, because their alarms give better advice.
+def _progress(there: Sequence[NodeReport]) -> Iterator[Finding]:
+    apart = _halted_members(there)  # These members are skipped here, because their alarms give better advice.
     full = _with_full_disks(there)
     there = [look for look in there if look.name not in apart]
     furthest_index = max((look.status["commit_index"] for look in there), default=0)
@@ -158,11 +158,11 @@ def _progress(there: Sequence[Look]) -> Iterator[Finding]:
             )
 
 
-def _quorum(there: Sequence[Look], view: ClusterView) -> Iterator[Finding]:
+def _quorum(there: Sequence[NodeReport], view: ClusterView) -> Iterator[Finding]:
     voters = [member for member in view.members if member.is_voter]
     needed_count = len(voters) // 2 + 1
     names = {look.name for look in there}
-    apart = _apart(there)
+    apart = _halted_members(there)
     heard = [member for member in voters if (member.node_id in names or is_online(member)) and member.node_id not in apart]
     seen = f"{len(heard)} of {len(voters)} voters online"
     spare_count = len(heard) - needed_count
@@ -211,7 +211,7 @@ def _members(view: ClusterView) -> Iterator[Finding]:
         yield Finding(Level.OK, "address", "all", seen=seen)
 
 
-def _alarms(there: Sequence[Look], caution: str) -> Iterator[Finding]:
+def _alarms(there: Sequence[NodeReport], caution: str) -> Iterator[Finding]:
     alarms = [alarm for look in there for alarm in look.status.get("alarms") or ()]
     # Each member raises its own `split_brain` alarm. Merge these alarms, so that the problem is reported once.
     in_split_brain = sorted({name for alarm in alarms if alarm["kind"] == "split_brain" for name in alarm["members"]})
@@ -226,7 +226,7 @@ def _alarms(there: Sequence[Look], caution: str) -> Iterator[Finding]:
         yield Finding(Level.PROBLEM, "alarm", members, seen=f"{kind}: {alarm['detail']}", advice=advice)
 
 
-def _users(there: Sequence[Look]) -> Iterator[Finding]:
+def _users(there: Sequence[NodeReport]) -> Iterator[Finding]:
     """Warn if the nodes do not all have the same users.
 
     With admin credentials, the users are compared one by one. Without them, only the hashes of the nodes' user files are
@@ -288,7 +288,7 @@ def _difference(by_node: dict[str, Login]) -> str:
     return f"differs on {names}, where it has {tokens(others[0])} instead of {usual.tokens_count}"
 
 
-def _versions(there: Sequence[Look]) -> Iterator[Finding]:
+def _versions(there: Sequence[NodeReport]) -> Iterator[Finding]:
     versions = sorted({look.status["version"] for look in there})
     if len(versions) > 1:
         told = ", ".join(f"{look.name} {look.status['version']}" for look in there)

@@ -12,8 +12,8 @@ import click
 from hraft.cli.operating.doctor.cluster import findings_of_cluster
 from hraft.cli.operating.doctor.directory import findings_of_directory
 from hraft.cli.operating.doctor.findings import Finding, Level, fields_of, worst
-from hraft.cli.operating.doctor.looks import look_at_all, to_check
 from hraft.cli.operating.doctor.machines import findings_of_machines
+from hraft.cli.operating.doctor.node_reports import collect_node_reports, to_check
 from hraft.cli.operating.doctor.report import report_of, save_report
 from hraft.cli.operating.doctor.split_brain import findings_of_split_brain
 from hraft.cli.printing import shown
@@ -75,7 +75,7 @@ def doctor(session: Session, directories: tuple[str, ...], quiet: bool, ignored:
 
 
 async def _of_cluster(client: Client, session: Session, is_saved: bool) -> tuple[list[Finding], dict[str, dict[str, Any]]]:
-    looks = await look_at_all(client, session.caller, session.endpoints, time.time)
+    looks = await collect_node_reports(client, session.caller, session.endpoints, time.time)
     checked = to_check(looks)
     findings = [
         *findings_of_cluster(looks),

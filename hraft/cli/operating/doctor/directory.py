@@ -12,11 +12,11 @@ from contextlib import suppress
 from glob import escape, glob
 from typing import Final
 
-from hraft.cli.backup.data_directory import Contents, held, read_contents, verdicts_of
+from hraft.cli.backup.data_directory import Contents, diagnose_contents, held, read_contents
 from hraft.cli.operating.doctor.findings import Finding, Level
 from hraft.cli.operating.doctor.machines import LOW_DISK_BYTES
 from hraft.cli.printing import mebibytes
-from hraft.errors import DirectoryUnusable, HraftError, in_words
+from hraft.errors import DirectoryUnusable, HraftError, format_error
 from hraft.limits import DISK_RESERVE_BYTES, SNAPSHOT_ENTRIES_COUNT
 from hraft.operating_system.files import HAS_MODES, disk_space, user_id
 
@@ -43,7 +43,7 @@ def findings_of_directory(directory: str, wall: Callable[[], float], mounts: str
         return [*_rights(path), *_file_system(path, mounts), *_room(path), *_contents(path, wall)]
     except OSError as error:
         return [
-            Finding(Level.PROBLEM, "directory", path, seen=in_words(error), advice="run this command as the user of the node")
+            Finding(Level.PROBLEM, "directory", path, seen=format_error(error), advice="run this command as the user of the node")
         ]
 
 
@@ -163,7 +163,7 @@ def _contents(path: str, wall: Callable[[], float]) -> Iterator[Finding]:
         yield Finding(Level.PROBLEM, "contents", path, seen=str(error), advice=f"run hraft log verify {path}")
         return
     yield Finding(Level.OK, "lock", path, seen="not in use by a node")
-    verdicts = verdicts_of(contents)
+    verdicts = diagnose_contents(contents)
     for verdict in verdicts:
         yield Finding(
             Level.PROBLEM if verdict.is_damage else Level.WARNING, "contents", path, seen=verdict.problem, advice=verdict.advice

@@ -10,7 +10,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from hraft.cli.operating.doctor.findings import ADVICE_FOR_CONNECTIONS, Finding, Level
-from hraft.cli.operating.doctor.looks import Look
+from hraft.cli.operating.doctor.node_reports import NodeReport
 from hraft.cli.printing import mebibytes
 from hraft.errors import BadAddress
 from hraft.limits import DISK_RESERVE_BYTES, FILES_COUNT, HTTP_CONNECTIONS_LEAST_COUNT, LEASES_COUNT, RESERVED_FILES_COUNT
@@ -38,7 +38,7 @@ _LABEL = re.compile(r'(\w+)=("(?:[^"\\]|\\.)*")')
 _CERTIFICATE_USES: Final = {"HTTPS": "HTTPS", "peers": "connections between nodes"}
 
 
-def findings_of_machines(looks: Sequence[Look], has_login: bool, wall: Callable[[], float]) -> list[Finding]:
+def findings_of_machines(looks: Sequence[NodeReport], has_login: bool, wall: Callable[[], float]) -> list[Finding]:
     """Check the disk, file descriptors, clock, certificates and access control of each node that has responded.
 
     `wall` returns the wall clock time. `has_login` is true if the command's requests contain credentials. In that case, a
@@ -50,10 +50,10 @@ def findings_of_machines(looks: Sequence[Look], has_login: bool, wall: Callable[
             for check in (_disk, _quota, _leases, _open_files, _connections, _clock):
                 found += check(look)
             found += _certificates(look, wall())
-    return [*found, *_way(looks, has_login)]
+    return [*found, *_access_control(looks, has_login)]
 
 
-def _disk(look: Look) -> Iterator[Finding]:
+def _disk(look: NodeReport) -> Iterator[Finding]:
     free_bytes = look.metrics.get("hraft_disk_free_bytes")
     if free_bytes is None:
         return
@@ -74,7 +74,7 @@ def _disk(look: Look) -> Iterator[Finding]:
         yield Finding(Level.WARNING, "disk", look.name, seen=seen, advice=advice)
 
 
-def _quota(look: Look) -> Iterator[Finding]:
+def _quota(look: NodeReport) -> Iterator[Finding]:
     size_bytes, quota_bytes = look.metrics.get("hraft_store_size_bytes"), look.metrics.get("hraft_store_quota_bytes")
     if size_bytes is None or not quota_bytes:
         return
@@ -88,14 +88,14 @@ def _quota(look: Look) -> Iterator[Finding]:
         yield Finding(level, "quota", look.name, seen=seen, advice=advice)
 
 
-def _leases(look: Look) -> Iterator[Finding]:
+def _leases(look: NodeReport) -> Iterator[Finding]:
     count = look.metrics.get("hraft_store_granted_leases", 0)
     if count >= _QUOTA_SHARE * LEASES_COUNT:
         seen = f"{count:.0f} of {LEASES_COUNT} leases are in use, and each lock needs one"
         yield Finding(Level.WARNING, "leases", look.name, seen=seen, advice="revoke leases: docs/errors.md#hraftleasesrunout")
 
 
-def _open_files(look: Look) -> Iterator[Finding]:
+def _open_files(look: NodeReport) -> Iterator[Finding]:
     most, opened = look.metrics.get("process_max_fds"), look.metrics.get("process_open_fds", 0)
     if most is None:
         return
@@ -107,7 +107,7 @@ def _open_files(look: Look) -> Iterator[Finding]:
         yield Finding(Level.OK, "open files", look.name, seen=seen)
 
 
-def _connections(look: Look) -> Iterator[Finding]:
+def _connections(look: NodeReport) -> Iterator[Finding]:
     most, count = look.metrics.get("hraft_http_connections_limit"), look.metrics.get("hraft_http_connections", 0)
     # gRPC watches share connections, so there can be more watches than connections.
     watches_count = min(count, look.metrics.get("hraft_http_watchers", 0))
@@ -116,7 +116,7 @@ def _connections(look: Look) -> Iterator[Finding]:
         yield Finding(Level.WARNING, "connections", look.name, seen=seen, advice=ADVICE_FOR_CONNECTIONS)
 
 
-def _clock(look: Look) -> Iterator[Finding]:
+def _clock(look: NodeReport) -> Iterator[Finding]:
     """Check the node's wall clock. Raft does not depend on it, but certificate validation and log timestamps do."""
     ahead_seconds = look.clock_ahead_seconds
     if ahead_seconds is None:
@@ -135,7 +135,7 @@ def _clock(look: Look) -> Iterator[Finding]:
         yield Finding(Level.WARNING, "clock", look.name, seen=seen, advice="see docs/errors.md#hraftclockjumped")
 
 
-def _certificates(look: Look, now: float) -> Iterator[Finding]:
+def _certificates(look: NodeReport, now: float) -> Iterator[Finding]:
     details = {labels["use"]: labels for labels in _labels(look, "hraft_certificate_info")}
     for label, use in _CERTIFICATE_USES.items():
         expires_at = look.metrics.get(f'hraft_certificate_expires_timestamp_seconds{{use="{label}"}}')
@@ -158,7 +158,7 @@ def _certificates(look: Look, now: float) -> Iterator[Finding]:
             yield Finding(Level.OK, "certificate", look.name, seen=f"its certificate for {use} is valid until {until}")
 
 
-def _labels(look: Look, metric: str) -> Iterator[dict[str, str]]:
+def _labels(look: NodeReport, metric: str) -> Iterator[dict[str, str]]:
     """Yield the labels of each sample of a Prometheus metric.
 
     Label values are decoded as JSON strings, because their escape sequences are a subset of JSON's.
@@ -168,7 +168,7 @@ def _labels(look: Look, metric: str) -> Iterator[dict[str, str]]:
             yield {name: json.loads(value, strict=False) for name, value in _LABEL.findall(sample)}
 
 
-def _way(looks: Sequence[Look], has_login: bool) -> Iterator[Finding]:
+def _access_control(looks: Sequence[NodeReport], has_login: bool) -> Iterator[Finding]:
     """Warn about nodes that are reached over the network without TLS or without authentication."""
     for look in looks:
         parts = urlsplit(look.url)

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from hraft import __version__
 from hraft.cli.operating.doctor.findings import Finding, fields_of
-from hraft.cli.operating.doctor.looks import Look
+from hraft.cli.operating.doctor.node_reports import NodeReport
 from hraft.client.client import Client
 from hraft.client.errors import ClientError
 
@@ -20,7 +20,7 @@ from hraft.client.errors import ClientError
 _REPORTED: Final = ("/v1/status", "/v1/cluster", "/readyz?verbose", "/livez?verbose", "/metrics")
 
 
-async def report_of(client: Client, looks: Sequence[Look]) -> dict[str, dict[str, Any]]:
+async def report_of(client: Client, looks: Sequence[NodeReport]) -> dict[str, dict[str, Any]]:
     """Request the `_REPORTED` paths from each reachable node, and return the responses by node name and path.
 
     Only the status is included for a node behind a load balancer, and for a node that must not receive credentials.

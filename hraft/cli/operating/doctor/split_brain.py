@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from hraft.cli.operating.doctor.findings import Finding, Level
-from hraft.cli.operating.doctor.looks import Look, by_cluster, other_urls
+from hraft.cli.operating.doctor.node_reports import NodeReport, by_cluster, other_urls
 from hraft.client.results import ClusterView, Member
 from hraft.client.routing.clusters import has_same_ids
 from hraft.net.addresses import place_of, url_of
@@ -35,7 +35,7 @@ class _Node:
 class _Cluster:
     """The state of one cluster, combined from the responses of its nodes. An attribute is None if its value is unknown."""
 
-    def __init__(self, looks: Sequence[Look]) -> None:
+    def __init__(self, looks: Sequence[NodeReport]) -> None:
         looks = list(map(_with_node_name, looks))
         self.looks = sorted(looks, key=lambda look: (look.status.get("role") != "leader", not look.status, look.name))
         #: The node whose response is used for the cluster's members and revision. This is the leader if the leader has responded,
@@ -80,7 +80,7 @@ class _Cluster:
         return has_same_ids(self.source.cluster, other.source.cluster)
 
 
-def _with_node_name(look: Look) -> Look:
+def _with_node_name(look: NodeReport) -> NodeReport:
     """Return `look` with the node name from its /v1/discovery response (`claim`), if the node has returned no status.
 
     Without this, an endpoint that has rejected the credentials would be named by its URL.
@@ -90,13 +90,13 @@ def _with_node_name(look: Look) -> Look:
     return look
 
 
-def _serves(look: Look) -> bool:
+def _serves(look: NodeReport) -> bool:
     if look.claim is not None and (look.claim.is_paused or look.claim.is_serving is False):
         return False
     return bool(look.has_leader)
 
 
-def findings_of_split_brain(looks: Sequence[Look]) -> list[Finding]:
+def findings_of_split_brain(looks: Sequence[NodeReport]) -> list[Finding]:
     """Return one finding that has a line for each cluster, or an empty list if there is no split brain."""
     clusters = _clusters(looks)
     unknown = _unknown_addresses(looks, clusters)
@@ -113,7 +113,7 @@ def findings_of_split_brain(looks: Sequence[Look]) -> list[Finding]:
     ]
 
 
-def advice_in_split_brain(looks: Sequence[Look]) -> str:
+def advice_in_split_brain(looks: Sequence[NodeReport]) -> str:
     """Return a caution that replaces all advice to start, stop or replace a node, or "" if there is no sign of split brain.
 
     The usual advice is dangerous in a split brain. Starting a voter can revive an outdated cluster, and stopping a node can stop
@@ -134,7 +134,7 @@ def advice_in_split_brain(looks: Sequence[Look]) -> str:
 # --- the clusters and their nodes -------------------------------------------------------------------
 
 
-def _clusters(looks: Sequence[Look]) -> list[_Cluster]:
+def _clusters(looks: Sequence[NodeReport]) -> list[_Cluster]:
     """Group the nodes into clusters, and label the clusters A, B and so on.
 
     Their order does not depend on the order of the endpoints, so a second run of the command assigns the same labels.
@@ -177,8 +177,8 @@ def _nodes(cluster: _Cluster, others: Sequence[_Cluster]) -> list[_Node]:
     return [nodes[name] for name in sorted(nodes)]
 
 
-def _unknown_addresses(looks: Sequence[Look], clusters: Sequence[_Cluster]) -> list[Look]:
-    """Return a `Look` for each address at which the nodes report another cluster, but which this command could not identify.
+def _unknown_addresses(looks: Sequence[NodeReport], clusters: Sequence[_Cluster]) -> list[NodeReport]:
+    """Return a `NodeReport` for each address where the nodes report another cluster that this command could not identify.
 
     The request to such an address has failed, and none of the other `clusters` lists the address as a member.
     """

@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from itertools import chain
 from typing import Any
 
-from hraft.client.mirrors.settings.documents import AS_TEXT, Document, Knowledge, Values
-from hraft.client.mirrors.settings.offers import Offer, by_name
+from hraft.client.mirrors.settings.documents import AS_TEXT, Document, ModelCache, Values
 from hraft.client.mirrors.settings.paths import Path, differing_paths, folder_of, folders_of
-from hraft.client.mirrors.settings.reasons import IS_MISSING, Mismatch, attempt, mismatches
+from hraft.client.mirrors.settings.undeclared_entries import UndeclaredEntry, by_name
+from hraft.client.mirrors.settings.validation_errors import IS_MISSING, Mismatch, attempt, mismatches
 
 _IS_NEEDED = "it is missing, and a validator has changed the value that the default of its model was given; set this key, too"
 _MAKES_IT_FAIL = "ignores {}, because the model has no field for it, and fails with any such key"
@@ -28,8 +28,8 @@ class Conversion:
 
     The constructor does all the work:
 
-    1. It builds a `Document` from the keys, and validates it. Undeclared keys (`Offer` objects) that the library rejects as extra
-       are removed.
+    1. It builds a `Document` from the keys, and validates it. Undeclared keys (`UndeclaredEntry` objects) that the library
+       rejects as extra are removed.
     2. If validation fails, it retries with the values of undeclared keys as strings, and with the alternative reading of the keys
        that the errors point to.
     3. If a validator may read extra values, it also tries them with guessed types, and keeps the better result.
@@ -41,7 +41,7 @@ class Conversion:
     def __init__(
         self,
         model: Any,
-        knowledge: Knowledge,
+        knowledge: ModelCache,
         values: Values,
         second_tries: Collection[str] = (),
         verdicts: Mapping[str, str] = {},
@@ -141,7 +141,7 @@ class Conversion:
             is_better = is_of_field and (not self.wrong or bool(other.blamed))
         else:
             differences = differing_paths(self.instance, other.instance)
-            is_better = bool(self.wrong or (differences and differences - self._noise()))
+            is_better = bool(self.wrong or (differences and differences - self._nondeterministic_paths()))
         if is_better:
             self._take(other)
 
@@ -149,7 +149,7 @@ class Conversion:
         self.document, self.instance, self.wrong = other.document, other.instance, other.wrong
         self.blamed = other.blamed
 
-    def _noise(self) -> set[Path]:
+    def _nondeterministic_paths(self) -> set[Path]:
         """Return the paths that differ between two conversions of the same document, such as random or time-based defaults."""
         return differing_paths(self.instance, self._without([])[0])
 
@@ -168,7 +168,7 @@ class Conversion:
                 self._restore_types(offers)
                 return
 
-    def _restore_types(self, offers: Iterable[Offer]) -> None:
+    def _restore_types(self, offers: Iterable[UndeclaredEntry]) -> None:
         """Give undeclared values their guessed types again, except where the model accepts only the string.
 
         Without this step, one value that must be a string would also turn every None into "null". The values that must stay
@@ -207,7 +207,7 @@ class Conversion:
         if not offers or (usual := set(self._without(offers)[1])) == set(self.wrong):
             return {}
 
-        def errors(group: list[Offer], is_typed: bool = True) -> list[Mismatch]:
+        def errors(group: list[UndeclaredEntry], is_typed: bool = True) -> list[Mismatch]:
             for offer in group:
                 offer.put(is_typed)
             wrong = attempt(self._model, self.document.content)[1]
@@ -228,7 +228,7 @@ class Conversion:
                     self._blame(wrong, group)
         return verdicts
 
-    def _blame(self, wrong: Iterable[Mismatch], offers: Iterable[Offer]) -> None:
+    def _blame(self, wrong: Iterable[Mismatch], offers: Iterable[UndeclaredEntry]) -> None:
         """Record in `blamed` which of these undeclared keys have caused each error.
 
         An error is attributed to the keys in the nearest model at or above the error's path. If there is no such model, it is
@@ -242,18 +242,18 @@ class Conversion:
             nearest = next((keys[folder] for folder in folders_of(folder_of(mismatch.path)) if folder in keys), every)
             self.blamed.setdefault(mismatch, nearest)
 
-    def _without(self, offers: Sequence[Offer]) -> tuple[Any, list[Mismatch]]:
+    def _without(self, offers: Sequence[UndeclaredEntry]) -> tuple[Any, list[Mismatch]]:
         with _withdrawn(offers):
             return attempt(self._model, self.document.content)
 
-    def read_among(self, offers: Iterable[Offer], is_thorough: bool = False) -> list[Offer]:
+    def read_among(self, offers: Iterable[UndeclaredEntry], is_thorough: bool = False) -> list[UndeclaredEntry]:
         """Return the undeclared entries that the model reads, which are those whose removal changes the instance or the errors.
 
         The entries are found by bisection. Those that are still undecided after `_TRIALS_COUNT` conversions count as read.
         `is_thorough` is passed to `differing_paths`.
         """
         groups = by_name(offers)
-        pending, read, noise = [groups] if groups else [], list[Offer](), None
+        pending, read, noise = [groups] if groups else [], list[UndeclaredEntry](), None
         usual = {each for each in self.wrong if each.reason != _IS_NEEDED}
         for _ in range(_TRIALS_COUNT):
             if not pending:
@@ -262,7 +262,7 @@ class Conversion:
             instance, wrong = self._without([offer for group in tried for offer in group])
             differences = differing_paths(self.instance, instance, is_thorough)
             if differences and noise is None:
-                noise = self._noise()
+                noise = self._nondeterministic_paths()
             if set(wrong) == usual and differences <= (noise or set()):
                 continue
             if len(tried) == 1:
@@ -272,13 +272,13 @@ class Conversion:
         return [*read, *(offer for tried in pending for group in tried for offer in group)]
 
 
-def _halves(leaves: list[Offer]) -> list[list[Offer]]:
+def _halves(leaves: list[UndeclaredEntry]) -> list[list[UndeclaredEntry]]:
     """Split `leaves` into two halves for a bisection. Return an empty list if they form a single group.
 
     Values with the same last name stay together as long as possible, because the entries of a mapping usually have the same
     fields.
     """
-    named: dict[str, list[Offer]] = {}
+    named: dict[str, list[UndeclaredEntry]] = {}
     for leaf in leaves:
         named.setdefault(leaf.name, []).append(leaf)
     groups = list(named.values()) if len(named) > 1 else by_name(leaves)
@@ -287,7 +287,7 @@ def _halves(leaves: list[Offer]) -> list[list[Offer]]:
 
 
 @contextmanager
-def _withdrawn(offers: Sequence[Offer]) -> Iterator[None]:
+def _withdrawn(offers: Sequence[UndeclaredEntry]) -> Iterator[None]:
     """Remove undeclared entries from their document during the `with` block. Then restore each dict in its original order."""
     tables = {id(offer.table): offer.table for offer in offers}
     originals = [(table, table.copy()) for table in tables.values()]

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from hraft.client.checkpoints import is_checkpoint
-from hraft.client.mirrors.settings.documents import Document, Knowledge, Values
+from hraft.client.mirrors.settings.documents import Document, ModelCache, Values
 from hraft.client.mirrors.settings.paths import folders_of
 
 
@@ -25,7 +25,7 @@ class CoordinationKeys(NamedTuple):
 
 
 def coordination_keys(
-    model: Any, knowledge: Knowledge, prefix: str, values: Values, leases: Mapping[str, int]
+    model: Any, knowledge: ModelCache, prefix: str, values: Values, leases: Mapping[str, int]
 ) -> CoordinationKeys:
     """Find the keys in `values` that belong to locks, elections and jobs. `leases` maps each leased key to its lease id."""
     omitted, candidates = set(), {}

@@ -37,11 +37,11 @@ from hraft.client.mirrors.settings.models import (
     pydantic_config,
     tag_of,
 )
-from hraft.client.mirrors.settings.offers import Offer, guessed
 from hraft.client.mirrors.settings.paths import value_at
-from hraft.client.mirrors.settings.reasons import attempt
 from hraft.client.mirrors.settings.sources import collected
-from hraft.client.mirrors.settings.spellings import Fraction, Spelling, choices_of, decoded
+from hraft.client.mirrors.settings.undeclared_entries import UndeclaredEntry, guessed
+from hraft.client.mirrors.settings.validation_errors import attempt
+from hraft.client.mirrors.settings.value_parser import JsonFloat, ValueParser, choices_of, decoded
 
 Values = Mapping[str, bytes]
 #: The entries of a JSON object.
@@ -57,21 +57,21 @@ _IS_OPTION = "ignores {}, because that name is an option of BaseSettings"
 _AFTER_DEFAULT = "passes {} to the model, where the default instance may take precedence over it"
 
 
-class Knowledge:
+class ModelCache:
     """Caches the results of inspecting a model, so that a `SettingsReader` does not repeat that work for each change."""
 
     def __init__(self) -> None:
         # Annotations are cached by `id()`, because `int | str` equals `str | int`, and some annotations are not hashable.
-        self._spellings: dict[int, tuple[Any, Spelling]] = {}
+        self._spellings: dict[int, tuple[Any, ValueParser]] = {}
         self._names: dict[int, tuple[Any, tuple[frozenset[str], tuple[str, ...]]]] = {}
         self._defaults: dict[tuple[int, int, int], tuple[Field, object]] = {}
         self._variants: dict[tuple[type, str], bool] = {}
         self._preferred: dict[tuple[type, tuple[str, ...]], str | None] = {}
         self._arguments: dict[tuple[int, type], tuple[object, dict[str, object]]] = {}
 
-    def spelling(self, annotation: Any) -> Spelling:
+    def spelling(self, annotation: Any) -> ValueParser:
         if id(annotation) not in self._spellings:
-            self._spellings[id(annotation)] = annotation, Spelling(annotation)
+            self._spellings[id(annotation)] = annotation, ValueParser(annotation)
         return self._spellings[id(annotation)][1]
 
     def names(self, model: Any) -> tuple[frozenset[str], tuple[str, ...]]:
@@ -165,8 +165,8 @@ class Document:
     """Builds the nested dict for a model from its keys, and records how each key was used.
 
     `read` walks the model's fields recursively, parses each key according to its annotation, and stores the result in `content`.
-    Keys that match no declared field are added as `Offer` objects. The other attributes are used for retries, warnings and error
-    messages. Key names do not include the mirror's prefix.
+    Keys that match no declared field are added as `UndeclaredEntry` objects. The other attributes are used for retries, warnings
+    and error messages. Key names do not include the mirror's prefix.
 
     `Conversion` may build the document several times, and adjusts it with two arguments.
 
@@ -178,7 +178,7 @@ class Document:
     out of the document.
     """
 
-    def __init__(self, knowledge: Knowledge, second_tries: Collection[str], verdicts: Mapping[str, str]) -> None:
+    def __init__(self, knowledge: ModelCache, second_tries: Collection[str], verdicts: Mapping[str, str]) -> None:
         self._knowledge = knowledge
         self._second_tries, self._verdicts = second_tries, verdicts
         #: Caches the results of `_tried`. The trial documents that `_tried` builds share this cache, because each level of nested
@@ -192,9 +192,9 @@ class Document:
         #: Maps each key that has no effect to the key that takes precedence over it.
         self.hidden: dict[str, str] = {}
         #: The entries that match no declared field, but are passed to the model anyway, by their key.
-        self.offers: dict[str, Offer] = {}
+        self.offers: dict[str, UndeclaredEntry] = {}
         #: The entries inside the JSON value of a key that match no declared field.
-        self.offers_in_json: list[Offer] = []
+        self.offers_in_json: list[UndeclaredEntry] = []
         #: The chosen union members that have received undeclared keys, innermost first.
         self.members: list[Member] = []
         #: Maps the key of each union field with nested keys to a pair: the union member that was chosen, and the nested keys.
@@ -204,7 +204,7 @@ class Document:
         #: The model class that was read from each folder.
         self.models: dict[str, Any] = {}
         #: For each folder that was read as a mapping, the parser of its values.
-        self.mappings: dict[str, Spelling] = {}
+        self.mappings: dict[str, ValueParser] = {}
         #: The keys that were passed to pydantic as strings, but that a second try would parse, for example as a duration.
         self.respellable: set[str] = set()
         #: Maps each required nested model that was left out, because it has no keys, to its parent folder. A second try would
@@ -243,7 +243,7 @@ class Document:
 
     # --- keys ------------------------------------------------------------------------------------
 
-    def _value(self, spelling: Spelling, place: _Place, own: bytes | None, below: Values, in_json: object = MISSING) -> object:
+    def _value(self, spelling: ValueParser, place: _Place, own: bytes | None, below: Values, in_json: object = MISSING) -> object:
         """Return the value of one field for the document, or MISSING if no key sets it.
 
         `own` is the value of the field's own key, such as `db`, or None. `below` has the nested keys, such as `db/port`. For a
@@ -293,7 +293,7 @@ class Document:
             self.members.append(Member(member, document, place.key, offers, has_rival))
         return document
 
-    def _note(self, spelling: Spelling, key: str, own: bytes, found: object) -> None:
+    def _note(self, spelling: ValueParser, key: str, own: bytes, found: object) -> None:
         self.used.add(key)
         if isinstance(found, str) and spelling.is_only_text:
             self.only_text.add(key)
@@ -305,7 +305,7 @@ class Document:
     def _choose(self, containers: list[Any], folder: str, values: Values, place: _Place, given: Mapping[str, object]) -> Any:
         """Choose the union member for these keys: the member that the tag names, or else the first that uses the most keys."""
 
-        def tag(name: str, spelling: Spelling) -> object:
+        def tag(name: str, spelling: ValueParser) -> object:
             return spelling.read(values[name]) if name in values else given.get(name, MISSING)
 
         if (tagged := self._tagged(containers, tag)) is not None:
@@ -356,14 +356,14 @@ class Document:
         """
         return repr(self.content), self.only_text, self.kept_as_text
 
-    def _tagged(self, containers: list[Any], read: Callable[[str, Spelling], object]) -> Any:
+    def _tagged(self, containers: list[Any], read: Callable[[str, ValueParser], object]) -> Any:
         """Return the union member whose tag, or whose `Literal` and `Enum` fields, match the input; None if no member does.
 
         `read(name, spelling)` returns the input value for a field name, or MISSING.
         """
         for model in filter(is_model, containers):
             if (tag := tag_of(model)) is not None:
-                wanted = [(tag[0], Spelling(Literal[tag[1]]))]
+                wanted = [(tag[0], ValueParser(Literal[tag[1]]))]
             else:
                 fixed = [field for field in fields_of(model) if choices_of(field.annotation)]
                 wanted = [(name, self._knowledge.spelling(field.annotation)) for field in fixed for name in field.names]
@@ -388,7 +388,7 @@ class Document:
         return document
 
     def _entries(
-        self, spelling: Spelling, folder: str, values: Values, place: _Place, document: dict[str, object], given: _Json
+        self, spelling: ValueParser, folder: str, values: Values, place: _Place, document: dict[str, object], given: _Json
     ) -> None:
         """Add the entries of a mapping to `document`.
 
@@ -430,7 +430,7 @@ class Document:
             place = place._replace(is_in_pydantic=is_in_pydantic, may_rename=place.may_rename or may_rename(model))
         self.models[folder], has_sources = model, is_settings(model)
         if (tag := tag_of(model)) is not None and tag[0] not in document:
-            document[tag[0]] = Spelling(Literal[tag[1]]).read(values[tag[0]]) if tag[0] in values else tag[1]
+            document[tag[0]] = ValueParser(Literal[tag[1]]).read(values[tag[0]]) if tag[0] in values else tag[1]
             self.used.add(folder + tag[0])
         default = MISSING if place.is_below_alias_path else place.default()
         arguments = self._knowledge.arguments(default, model) if is_model(model) and isinstance(default, class_of(model)) else {}
@@ -502,7 +502,7 @@ class Document:
     def _fill(
         self,
         field: Field,
-        spelling: Spelling,
+        spelling: ValueParser,
         place: _Place,
         folder: str,
         values: Values,
@@ -582,7 +582,7 @@ class Document:
                 self.remarks[folder + key] = _IS_COMPUTED
         for name, group in groups.items():
             in_json = document.get(name, MISSING)
-            offer = Offer(model, document, name, folder + name, group, name in declared, in_json=in_json)
+            offer = UndeclaredEntry(model, document, name, folder + name, group, name in declared, in_json=in_json)
             self.offers[folder + name] = offer
             offer.put(is_typed=folder + name not in self._verdicts)
         if has_string_extras:
@@ -591,7 +591,7 @@ class Document:
 
     # --- within the value of one key -------------------------------------------------------------
 
-    def _adjusted(self, spelling: Spelling, place: _Place, found: object, is_in_json: bool = True) -> object:
+    def _adjusted(self, spelling: ValueParser, place: _Place, found: object, is_in_json: bool = True) -> object:
         """Normalize a parsed value recursively, so that msgspec and pydantic interpret it in the same way.
 
         `is_in_json` is true if `found` is nested in the JSON of a key, and false if it is the whole value of the key.
@@ -604,7 +604,7 @@ class Document:
                 self.respellable.add(place.key)
                 return found
             return respelled
-        if isinstance(found, Fraction):
+        if isinstance(found, JsonFloat):
             return spelling.number(found)
         if isinstance(found, list):
             annotations = _item_annotations(spelling.lists[0] if len(spelling.lists) == 1 else list, len(found))
@@ -632,7 +632,7 @@ class Document:
             if pydantic_config(container).get("extra") != "allow":
                 unknown = (name for name in given if name not in self._knowledge.names(container)[0])
                 self.offers_in_json += [
-                    Offer(container, document, name, f"{place.key}{place.within}/{name}", {}) for name in unknown
+                    UndeclaredEntry(container, document, name, f"{place.key}{place.within}/{name}", {}) for name in unknown
                 ]
         else:
             other = item_annotation(container)
@@ -680,7 +680,7 @@ def _has_attrs_class(model: Any, name: str) -> bool:
     return any(hasattr(kind, "__attrs_attrs__") for annotation in annotations for kind in alternatives(annotation))
 
 
-def _may_be_name_with_slash(spelling: Spelling, value: bytes) -> bool:
+def _may_be_name_with_slash(spelling: ValueParser, value: bytes) -> bool:
     """Return whether a key `a/b` in a mapping is ambiguous: an entry named `a/b`, or the item `b` of the entry `a`."""
     if spelling.is_any:
         return True
@@ -689,11 +689,11 @@ def _may_be_name_with_slash(spelling: Spelling, value: bytes) -> bool:
     return spelling.takes_plain_values or value == b"null" or not all(map(has_fields, spelling.containers))
 
 
-def _takes_null_for_model(spelling: Spelling) -> bool:
+def _takes_null_for_model(spelling: ValueParser) -> bool:
     return spelling.read(b"null") is None and all(map(has_fields, spelling.containers))
 
 
-def _entries_with_model(spelling: Spelling, values: Values) -> set[str]:
+def _entries_with_model(spelling: ValueParser, values: Values) -> set[str]:
     """Return the names of the mapping entries that have their own key, or a nested key that matches a model field.
 
     If `a` is not among these names, the caller reads a key `a/b` with the value null as an entry named `a/b`.

@@ -12,8 +12,8 @@ from typing import Any
 from hraft.client.mirrors.settings.conversion import Conversion
 from hraft.client.mirrors.settings.documents import Document, Values
 from hraft.client.mirrors.settings.models import alias_tables, class_of, fields_of, is_model, key_of, may_rename, pydantic_config
-from hraft.client.mirrors.settings.offers import Offer
 from hraft.client.mirrors.settings.paths import field_at, folders_of
+from hraft.client.mirrors.settings.undeclared_entries import UndeclaredEntry
 
 #: The minimum similarity (0 to 1) between a key name and a field name for a "did you mean" suggestion.
 _SUGGESTION_RATIO = 0.6
@@ -140,7 +140,9 @@ def is_reading_unknown(conversion: Conversion) -> bool:
     return bool(conversion.wrong) and any(map(may_rename, conversion.document.models.values()))
 
 
-def read_offers(conversion: Conversion, offers: Collection[Offer], is_thorough: bool) -> tuple[list[Offer], set[str]]:
+def read_offers(
+    conversion: Conversion, offers: Collection[UndeclaredEntry], is_thorough: bool
+) -> tuple[list[UndeclaredEntry], set[str]]:
     """Return the undeclared entries that the model reads, and the keys nested in those entries that it does not read."""
     read = conversion.read_among(offers, is_thorough)
     leaves = [leaf for offer in read for leaf in offer.leaves()]
@@ -148,7 +150,7 @@ def read_offers(conversion: Conversion, offers: Collection[Offer], is_thorough: 
     return read, unread
 
 
-def extra_offers(offers: Iterable[Offer]) -> list[Offer]:
+def extra_offers(offers: Iterable[UndeclaredEntry]) -> list[UndeclaredEntry]:
     """Return the undeclared entries that their model keeps because it has pydantic's `extra="allow"`."""
     return [offer for offer in offers if pydantic_config(offer.model).get("extra") == "allow"]
 

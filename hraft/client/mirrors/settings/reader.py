@@ -9,7 +9,7 @@ from hraft.client.drivers.forks import delaying_forks
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.settings.conversion import Conversion
 from hraft.client.mirrors.settings.coordination_keys import coordination_keys
-from hraft.client.mirrors.settings.documents import Knowledge, Values
+from hraft.client.mirrors.settings.documents import ModelCache, Values
 from hraft.client.mirrors.settings.ignored_keys import (
     IgnoredKeys,
     extra_offers,
@@ -31,8 +31,8 @@ from hraft.client.mirrors.settings.models import (
     pydantic_config,
 )
 from hraft.client.mirrors.settings.paths import Path, field_at, folder_of, replaced, value_at
-from hraft.client.mirrors.settings.reasons import IS_MISSING, KeyIndex, Mismatch
 from hraft.client.mirrors.settings.sources import ignores_arguments
+from hraft.client.mirrors.settings.validation_errors import IS_MISSING, KeyIndex, Mismatch
 
 Model = TypeVar("Model")
 
@@ -73,7 +73,7 @@ class SettingsReader(Generic[Model]):
         check_supported(model)
         self.model = model
         self._prefix = prefix
-        self._knowledge = Knowledge()
+        self._knowledge = ModelCache()
         self._ignored_keys = IgnoredKeys(prefix)
         self._tried_models: set[Any] = set()
         #: Warnings about newly ignored keys. `read` appends them, and its caller logs and removes them.

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from hraft.etcd import key_changes, queue_order
-from hraft.etcd.queue_order import QueueOrders
+from hraft.etcd.queue_order import QueueIndex
 from hraft.kv.commands import Compact, Delete, DeleteRange, Set, SetMany, Transaction, encode_command
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
@@ -39,7 +39,7 @@ def test_each_search_ends_like_a_plain_scan(seed, monkeypatch):
     for name, size in sizes.items():
         monkeypatch.setattr(queue_order, name, size)
     store = KeyValueStore(StoreLimits(history_events_count=chance.choice((3, 100))))
-    orders, searches, ended_count = QueueOrders(lambda: store), [], 0
+    orders, searches, ended_count = QueueIndex(lambda: store), [], 0
     for _ in range(2500):
         roll = chance.random()
         if roll < 0.15:

@@ -7,7 +7,7 @@ import gc
 import pytest
 
 from hraft.kv.results import Written
-from hraft.turn_share import REQUESTS_TURN_SECONDS
+from hraft.time_budget import REQUESTS_TURN_SECONDS
 from tests.support.site_cases import SiteTestCase
 from tests.support.web_doubles import FakeApplied, post
 

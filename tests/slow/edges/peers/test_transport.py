@@ -15,7 +15,7 @@ from hraft.peers.interface import (
 from hraft.peers.wire import encode_message, serialized
 from hraft.raft.types import AppendEntriesResponse, TimeoutNow
 from tests.peers.transport_cases import HostilePeerCase
-from tests.support.fake_network import hello_bytes, stranger_at
+from tests.support.fake_network import connect_raw_peer, hello_bytes
 
 
 class HostilePeerTests(HostilePeerCase):
@@ -26,7 +26,7 @@ class HostilePeerTests(HostilePeerCase):
         good = [encode_message(TimeoutNow(3)), encode_message(AppendEntriesResponse(1, True, 2)), hello_bytes()]
         good.append(serialized({b"_command": b"ForwardReadIndex", b"_ask": b"5"}))
         for _ in range(300):
-            stranger, connection = stranger_at(self.network, self.node) if chance.random() < 0.3 else self.greeted()
+            stranger, connection = connect_raw_peer(self.network, self.node) if chance.random() < 0.3 else self.greeted()
             data = bytearray(b"".join(chance.choices(good, k=3)))
             for _ in range(chance.randint(1, 4)):
                 data[chance.randrange(len(data))] = chance.randrange(256)

@@ -13,8 +13,8 @@ from hraft.raft.codec import new_entry
 from hraft.raft.types import Entry, EntryId, EntryKind, HardState, Install, Save, Snapshot
 from hraft.simulation.checks.disk_check import ExpectedDisk, check_damaged_copies, check_torn_save
 from hraft.simulation.machine.disk import SimulatedDisk
-from hraft.simulation.machine.shape import draw_shape
 from hraft.simulation.machine.trace import Violation
+from hraft.simulation.machine.world_config import draw_shape
 from hraft.storage.storage import Recovered, Storage
 
 SEEDS_COUNT = 60

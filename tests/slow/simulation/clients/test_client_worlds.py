@@ -11,7 +11,7 @@ import pytest
 from hraft.simulation.__main__ import EXIT_USAGE, main
 from hraft.simulation.clients.plan import FAULT_KINDS, JOB_KINDS, PROGRAMS_COUNT, Fault, Job, Plan, draw_plan
 from hraft.simulation.clients.run import run, shrink
-from hraft.simulation.machine.shape import draw_shape
+from hraft.simulation.machine.world_config import draw_shape
 from hraft.simulation.result import WorldResult
 
 

@@ -6,9 +6,9 @@ from unittest import TestCase, mock
 
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.simulation.machine.node import Observer
-from hraft.simulation.machine.shape import draw_shape
 from hraft.simulation.machine.trace import Violation
 from hraft.simulation.machine.world import World
+from hraft.simulation.machine.world_config import draw_shape
 
 
 class WorldTests(TestCase):

@@ -14,8 +14,8 @@ from hraft.node import Applied
 from hraft.raft.codec import new_entry
 from hraft.raft.types import EntryKind
 from hraft.simulation.checks.checked_world import CheckedWorld
-from hraft.simulation.machine.shape import draw_shape
 from hraft.simulation.machine.trace import Violation
+from hraft.simulation.machine.world_config import draw_shape
 from hraft.simulation.nodes.acknowledged_writes import AcknowledgedWrites, ClientWrite
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from hraft.simulation.checks.checked_world import CheckedWorld
-from hraft.simulation.machine.shape import draw_shape
+from hraft.simulation.machine.world_config import draw_shape
 from hraft.simulation.nodes.faults import kill_first_start
 
 

@@ -21,7 +21,7 @@ from cryptography.x509.oid import NameOID
 from pytest_twisted import ensureDeferred
 
 from hraft import AsyncioClient, BlockingClient, TwistedClient
-from hraft.cli.security.certs import Made, make_authority, sign_client, sign_node
+from hraft.cli.security.certs import CreatedFiles, make_authority, sign_client, sign_node
 from hraft.client.client import Client
 from hraft.client.drivers.blocking import run
 from hraft.client.drivers.interface import NoResponse, NotSent, ResponseLost
@@ -109,7 +109,9 @@ async def test_reasons(tmp_path: Path) -> None:
             assert "localhost" in reason
 
 
-def signed(folder: Path, name: str, by: tuple[x509.Name, Any] | None, *extensions: x509.ExtensionType) -> tuple[Made, Any]:
+def signed(
+    folder: Path, name: str, by: tuple[x509.Name, Any] | None, *extensions: x509.ExtensionType
+) -> tuple[CreatedFiles, Any]:
     """Create a certificate as `openssl req` and `openssl x509` do, with only these extensions. Without `by`, it signs itself."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -121,7 +123,7 @@ def signed(folder: Path, name: str, by: tuple[x509.Name, Any] | None, *extension
     for extension in extensions:
         builder = builder.add_extension(extension, critical=False)
     number = len(os.listdir(folder))
-    made = Made(str(folder / f"{number}.pem"), str(folder / f"{number}.key"), now)
+    made = CreatedFiles(str(folder / f"{number}.pem"), str(folder / f"{number}.key"), now)
     Path(made.certificate).write_bytes(builder.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM))
     Path(made.key).write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption()))
     return made, (subject, key)

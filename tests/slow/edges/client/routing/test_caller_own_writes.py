@@ -41,7 +41,7 @@ def test_the_older_cluster_is_refused_at_the_address_of_the_own_one(network):
 
 def test_calls_in_a_batch_are_refused(network):
     client, entries_count = writer(network), network.old_entries_count
-    client._caller.batches.alone_count = 0
+    client._caller.batches.batching_threshold = 0
     network.place(None, OLD, OLD)
     errors = []
     for name in ("get", "get", "put", "put"):

@@ -13,7 +13,7 @@ from hraft import limits
 from hraft.kv.commands import Command
 from hraft.kv.history import Event
 from hraft.web.store.watch_hub import WATCH_ROUND_EVENTS_COUNT, WatchFilter
-from tests.support.watch_doubles import ALL, FakeStream, Watched, change, delete, expected, messages, put, put_many, told
+from tests.support.watch_doubles import ALL, FakeStream, WatchHarness, change, delete, expected, messages, put, put_many, told
 from tests.web.store.watch_hub_cases import A_KEY, HubTestCase
 
 
@@ -102,7 +102,7 @@ class ResumingTests(SynchronousTestCase):
         self, clients: list[tuple[WatchFilter, int | None]], happens: list[tuple[str, list[Command] | int | None]]
     ) -> None:
         """Clients are cut off at any moment and go on from the last revision that they heard of: nothing is missing, or twice."""
-        watched = Watched()
+        watched = WatchHarness()
         streams = [watched.watch(view, 0, room) for view, room in clients]
         heard = [b"" for _ in clients]
 
@@ -134,7 +134,7 @@ class ResumingTests(SynchronousTestCase):
         for (view, _), before, stream in zip(clients, heard, streams, strict=True):
             self.assertEqual(expected(list(watched.store.changes_after(0)), view.sees), told(before + stream.data))
 
-    def finish(self, watched: Watched, streams: list[FakeStream]) -> None:
+    def finish(self, watched: WatchHarness, streams: list[FakeStream]) -> None:
         for _ in range(1000):
             watched.settle()
             if not any(stream.is_full for stream in streams):

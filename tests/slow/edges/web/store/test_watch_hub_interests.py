@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hraft.kv.commands import is_within, prefix_end
-from hraft.web.store.watch_hub import Interests
+from hraft.web.store.watch_hub import SubscriptionIndex
 
 keys = st.lists(st.sampled_from([0, 97, 98, 254, 255]), max_size=3).map(bytes)
 
@@ -25,7 +25,7 @@ class InterestsTests(TestCase):
     @given(st.lists(ranges, max_size=12), st.data())
     def test_finds_the_watchers_of_a_key(self, added: list[tuple[bytes, bytes | None]], data: st.DataObject) -> None:
         """A missed watcher loses changes, and a wrong match may reveal keys without permission."""
-        interests: Interests[int] = Interests()
+        interests: SubscriptionIndex[int] = SubscriptionIndex()
         for number, (start, end) in enumerate(added):
             interests.add(start, end, number)
         gone = data.draw(st.sets(st.sampled_from(range(len(added))))) if added else set()
@@ -38,7 +38,7 @@ class InterestsTests(TestCase):
     @given(st.lists(ranges, max_size=12), st.randoms(use_true_random=False))
     def test_removed_watchers_leave_no_state(self, added: list[tuple[bytes, bytes | None]], chance: object) -> None:
         """Watchers come and go for as long as a node runs."""
-        interests: Interests[int] = Interests()
+        interests: SubscriptionIndex[int] = SubscriptionIndex()
         for number, (start, end) in enumerate(added):
             interests.add(start, end, number)
         order = list(range(len(added)))

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from hraft import limits
 from hraft.web.store.watch_hub import WatchFilter
-from tests.support.watch_doubles import ALL, FakeStream, Watched, delete, expected, messages, put, put_many, told
+from tests.support.watch_doubles import ALL, FakeStream, WatchHarness, delete, expected, messages, put, put_many, told
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ HAPPENINGS = st.lists(
 @settings(max_examples=250)
 @given(st.lists(st.tuples(st.sampled_from(VIEWS), st.sampled_from([None, 1, 300])), min_size=4, max_size=4), HAPPENINGS)
 def test_every_change_once_and_in_order(clients, happenings):
-    watched = Watched()
+    watched = WatchHarness()
     hub, outlet = watched.hub, Outlet(watched.hub)
     hub.delivering.slice_seconds = hub.catching_up.slice_seconds = 0.0
 

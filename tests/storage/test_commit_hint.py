@@ -6,7 +6,7 @@ import pytest
 
 from hraft.raft.types import ORIGIN, EntryId
 from hraft.simulation.machine.disk import SimulatedDisk
-from hraft.storage.commit_note import read_commit_note, write_commit_note
+from hraft.storage.commit_hint import read_commit_hint, write_commit_hint
 
 NOTED = EntryId(7, 4711)
 LOG = f"{SimulatedDisk().root}/log"
@@ -16,14 +16,14 @@ def test_any_damage_makes_it_void() -> None:
     """A bit flipped in the index could make entries count as committed that are not."""
     disk = SimulatedDisk()
     disk.make_directory(LOG)
-    assert read_commit_note(disk, LOG) == ORIGIN
-    write_commit_note(disk, LOG, NOTED)
-    assert read_commit_note(disk, LOG) == NOTED
+    assert read_commit_hint(disk, LOG) == ORIGIN
+    write_commit_hint(disk, LOG, NOTED)
+    assert read_commit_hint(disk, LOG) == NOTED
     [(path, data)] = disk.contents().items()
     for offset in range(len(data)):
         for damaged in (data[:offset], data[:offset] + bytes([data[offset] ^ 1]) + data[offset + 1 :]):
             disk.put(path, damaged)
-            assert read_commit_note(disk, LOG) == ORIGIN, damaged
+            assert read_commit_hint(disk, LOG) == ORIGIN, damaged
 
 
 @pytest.mark.parametrize("operation", ["create", "write", "rename"])
@@ -31,7 +31,7 @@ def test_a_failed_write_leaves_the_earlier_note(operation: str) -> None:
     """A process that is killed while it writes, or finds no room, has lost nothing."""
     disk = SimulatedDisk()
     disk.make_directory(LOG)
-    write_commit_note(disk, LOG, NOTED)
+    write_commit_hint(disk, LOG, NOTED)
 
     def fault(called: str, path: str) -> None:
         if called == operation:
@@ -39,6 +39,6 @@ def test_a_failed_write_leaves_the_earlier_note(operation: str) -> None:
 
     disk.fault = fault
     with pytest.raises(OSError, match="no room"):
-        write_commit_note(disk, LOG, EntryId(7, 4712))
+        write_commit_hint(disk, LOG, EntryId(7, 4712))
     disk.fault = None
-    assert read_commit_note(disk, LOG) == NOTED
+    assert read_commit_hint(disk, LOG) == NOTED

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from hraft.raft.invariants import Facts
+from hraft.raft.invariants import StateSummary
 from hraft.raft.node import RaftNode
 from hraft.raft.types import AppendEntries, Entry, EntryKind, Envelope, Role, Save
 from hraft.study.clients import Clients
@@ -40,12 +40,12 @@ class UnsafeCluster(Cluster):
         sender = self.servers[envelope.sender]
         is_rejected = len(self.refused) > refused_count and isinstance(envelope.message, AppendEntries)
         if is_rejected and sender.node is not None and (entry := self._first_missing(sender)):
-            self._note(
-                f"{self._promise(entry)}, but the leader {sender.name} lacks that entry, "
+            self._record_harm(
+                f"{self._describe_commit(entry)}, but the leader {sender.name} lacks that entry, "
                 f"which {envelope.to} knows to be committed (Leader Completeness)"
             )
 
-    def _check_event(self, server: Server, before: Facts) -> None:
+    def _check_event(self, server: Server, before: StateSummary) -> None:
         """Skip the invariant checks. They would fail as soon as a node breaks the removed rule, before the consequences show."""
 
     def _write(self, server: Server, save: Save) -> None:
@@ -66,7 +66,7 @@ class UnsafeCluster(Cluster):
         if server.up.role is not Role.LEADER or self.leaders.get(term) == server.name:
             return
         if term in self.leaders:
-            self._note(
+            self._record_harm(
                 f"{self.leaders[term]} and {server.name} were both elected in term {term}, "
                 "so they can give the same index and term to different writes (Election Safety)"
             )
@@ -86,13 +86,13 @@ class UnsafeCluster(Cluster):
             return
         if entry.id in self.clients.confirmed and first.id not in self.clients.confirmed:
             other = f"the committed entry {entry.index} is {text_of_entry(first)}"
-            self._note(f"{self._promise(entry)}, but {other} (State Machine Safety)")
+            self._record_harm(f"{self._describe_commit(entry)}, but {other} (State Machine Safety)")
         elif entry.term < first.term:
             other = f"{server.name} has applied {text_of_entry(entry)} at that index"
-            self._note(f"{self._promise(first)}, but {other} (State Machine Safety)")
+            self._record_harm(f"{self._describe_commit(first)}, but {other} (State Machine Safety)")
         else:
             other = f"{server.name} has replaced that entry with {text_of_entry(entry)}"
-            self._note(f"{self._promise(first)}, and {other} (State Machine Safety)")
+            self._record_harm(f"{self._describe_commit(first)}, and {other} (State Machine Safety)")
 
     def _first_missing(self, server: Server) -> Entry | None:
         """Return an entry that the node lacks although it was committed before the node's current term, or None.
@@ -104,10 +104,10 @@ class UnsafeCluster(Cluster):
         missing = [entry for entry in earlier if not state.log.holds(entry.id)]
         return min(missing, key=lambda entry: entry.kind is not EntryKind.COMMAND, default=None)
 
-    def _promise(self, entry: Entry) -> str:
+    def _describe_commit(self, entry: Entry) -> str:
         if entry.id in self.clients.confirmed:
             return f"{self.clients.confirmed[entry.id]} told its client that {entry.command.decode()} was written"
         return f"{self._committers[entry.index]} committed {text_of_entry(entry)}"
 
-    def _note(self, harm: str) -> None:
+    def _record_harm(self, harm: str) -> None:
         self.harm = self.harm or harm

@@ -45,7 +45,7 @@ class KeyChange(NamedTuple):
     end: bytes | None = None
 
 
-class NotedWrite(NamedTuple):
+class LoggedWrite(NamedTuple):
     """The revision of a write, and the keys that it changed.
 
     If `revision` is None, the outcome of the write is unknown, and `changes` lists every change that the command could have made.
@@ -55,7 +55,7 @@ class NotedWrite(NamedTuple):
     changes: list[KeyChange]
 
 
-class NotingExecutor(Executor):
+class LoggingExecutor(Executor):
     """An executor for a single request, which records the request's user and writes for the access log."""
 
     def __init__(self, node: NodeService, scheduler: Scheduler, handler: Handler) -> None:
@@ -64,13 +64,13 @@ class NotingExecutor(Executor):
         self.user = ""
         #: The recorded writes, keyed by `id(command)` so that each command is recorded only once. A command passes through
         #: `execute` twice if its plan asks for a redirect but this node turns out to be the leader.
-        self._writes: dict[int, NotedWrite] = {}
+        self._writes: dict[int, LoggedWrite] = {}
         self._calls: list[Call[Any]] = []
 
     @property
-    def writes(self) -> list[NotedWrite]:
+    def writes(self) -> list[LoggedWrite]:
         """The writes that have changed keys, and those whose outcome is unknown."""
-        puts = [NotedWrite(at, [KeyChange("put", key)]) for call in self._calls for key, at in (call.puts or {}).items()]
+        puts = [LoggedWrite(at, [KeyChange("put", key)]) for call in self._calls for key, at in (call.puts or {}).items()]
         return [*self._writes.values(), *puts]
 
     def plan_of(self, request: Request) -> Plan[Any]:
@@ -95,7 +95,7 @@ class NotingExecutor(Executor):
         def note(result: Result | None) -> None:
             changes = [*_changes_of(command, result), *(KeyChange("delete", key) for key in leased)]
             if changes or (isinstance(result, LeaseEnded) and result.deleted_count):
-                self._writes.setdefault(id(command), NotedWrite(getattr(result, "revision", None), changes))
+                self._writes.setdefault(id(command), LoggedWrite(getattr(result, "revision", None), changes))
 
         def answer(result: Result) -> Answer[T]:
             note(result)

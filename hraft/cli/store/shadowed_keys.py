@@ -21,7 +21,7 @@ from hraft.client.transactions import Compare, Comparison, Put, Txn, to_bytes
 _READ_COUNT: Final = 100
 
 
-async def warn_of_hiding_keys(client: Client, values: Mapping[bytes, bytes], prefix: bytes, warn: Warn) -> None:
+async def warn_of_shadowed_keys(client: Client, values: Mapping[bytes, bytes], prefix: bytes, warn: Warn) -> None:
     """Warn about each setting that is a single key in the store but separate keys in the file, or the other way round.
 
     For example, the file sets `db/port` while the store has a value at `db`. `values` holds the file's keys, with `prefix`.

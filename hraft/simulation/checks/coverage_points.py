@@ -1,7 +1,7 @@
 """Coverage points ("marks"): rare situations that the simulation runs are expected to reach.
 
-None of these situations is an error. But if the runs never reach one of them, their success proves less than it seems to. `Marks`
-detects most of the situations by observing the nodes.
+None of these situations is an error. But if the runs never reach one of them, their success proves less than it seems to.
+`CoveragePoints` detects most of the situations by observing the nodes.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from twisted.internet.task import LoopingCall
 
 from hraft.errors import ChangeRefused, ReadFailed
 from hraft.peers.interface import ChunkEnvelope, SnapshotChunk
-from hraft.raft.invariants import Facts
+from hraft.raft.invariants import StateSummary
 from hraft.raft.state import RaftState
 from hraft.raft.types import (
     AppendEntries,
@@ -122,7 +122,7 @@ NAMES = (
 )
 
 
-class Marks(Observer):
+class CoveragePoints(Observer):
     """Counts how often one simulation run has reached each coverage point in `NAMES`."""
 
     def __init__(self) -> None:
@@ -162,7 +162,7 @@ class Marks(Observer):
             if before.voters and before.feature_level < configuration.feature_level:
                 self.hit("the feature level was raised")
 
-    def node_changed(self, node: SimulatedNode, before: Facts | None, after: Facts, state: RaftState) -> None:
+    def node_changed(self, node: SimulatedNode, before: StateSummary | None, after: StateSummary, state: RaftState) -> None:
         """Compare a node's state before and after an event, and count the coverage points that it has reached.
 
         `before` is None for the first event after the node has started.
@@ -185,7 +185,7 @@ class Marks(Observer):
         if before is not None and before.commit_index != after.commit_index == state.snapshot_index:
             self._installed(before, state.log.last_index > state.snapshot_index, state.persistence.in_flight)
 
-    def _role_changed(self, node: SimulatedNode, before: Facts | None, after: Facts, state: RaftState) -> None:
+    def _role_changed(self, node: SimulatedNode, before: StateSummary | None, after: StateSummary, state: RaftState) -> None:
         if after.role is Role.LEADER:
             self.hit("a leader was elected")
             if before is not None and before.last.index > before.commit_index:
@@ -209,7 +209,7 @@ class Marks(Observer):
         if before.role is Role.CANDIDATE and after.role is Role.FOLLOWER and same_term and after.leader_id is not None:
             self.hit("a candidate stepped down for the leader of its term")
 
-    def _installed(self, before: Facts, keep_suffix: bool, in_flight: Save | None) -> None:
+    def _installed(self, before: StateSummary, keep_suffix: bool, in_flight: Save | None) -> None:
         self.hit("a snapshot was installed")
         if in_flight is not None and in_flight.entries:
             self.hit("a snapshot arrived during a save")

@@ -1,12 +1,12 @@
 """The coverage points of the client simulation: situations that the runs should reach. None of them is an error."""
 
 from hraft.simulation.clients.jobs import EXPECTED_ERRORS
-from hraft.simulation.clients.plan import FAULT_KINDS, JOB_KINDS, WAYS
+from hraft.simulation.clients.plan import ENDPOINT_MODES, FAULT_KINDS, JOB_KINDS
 
 NAMES = (
     *(f"the fault {kind}" for kind in FAULT_KINDS),
     *(f"the job {kind}" for kind in JOB_KINDS),
-    *(f"the endpoints {way}" for way in WAYS),
+    *(f"the endpoints {way}" for way in ENDPOINT_MODES),
     *(f"a program got {error.__name__}" for error in EXPECTED_ERRORS),
     # Calls.
     "a job was cancelled",

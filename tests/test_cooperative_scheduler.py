@@ -3,16 +3,16 @@
 import pytest
 from twisted.internet.defer import CancelledError
 
-from hraft.long_work import PARKED_COUNT, SHORT_STEPS_COUNT, LongWork, in_turn
-from tests.support.watch_doubles import TurningClock
+from hraft.cooperative_scheduler import PARKED_COUNT, SHORT_STEPS_COUNT, CooperativeScheduler, wait_behind_large_jobs
+from tests.support.watch_doubles import SteppingClock
 
 STEP_SECONDS = 2**-10
 
 
 class Worked:
     def __init__(self):
-        self.clock = TurningClock()
-        self.work = LongWork(self.clock, 4 * STEP_SECONDS)
+        self.clock = SteppingClock()
+        self.work = CooperativeScheduler(self.clock, 4 * STEP_SECONDS)
         self.done, self.ended, self.closed = [], [], []
 
     def steps(self, name, count):
@@ -69,7 +69,7 @@ def test_only_some_large_results_are_begun_while_they_wait(worked):
 
 def test_a_large_step_waits_for_its_turn(worked):
     def large(name):
-        yield from in_turn()
+        yield from wait_behind_large_jobs()
         return (yield from worked.steps(name, 10))
 
     for name in "ab":

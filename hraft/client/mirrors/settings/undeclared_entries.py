@@ -14,7 +14,7 @@ from hraft.client.mirrors.settings.paths import value_at
 _SCALAR = re.compile(r"true|false|null|-?[0-9][-+.0-9e]{0,30}")
 
 
-class Offer(NamedTuple):
+class UndeclaredEntry(NamedTuple):
     """An entry of a settings document that no annotation describes, made from one key or from a folder of keys.
 
     The entry is passed to the model in case a validator or an alias reads it. `put` and `withdraw` add and remove the entry, so
@@ -33,7 +33,7 @@ class Offer(NamedTuple):
     values: Mapping[str, bytes]
     #: True if `name` is a declared field that has keys below it, although its annotation allows no nested dict.
     is_field: bool = False
-    #: If this entry is nested in another `Offer` (see `leaves`), the names that lead to `table`.
+    #: If this entry is nested in another `UndeclaredEntry` (see `leaves`), the names that lead to `table`.
     within: tuple[str, ...] = ()
     #: The value for `name` in the JSON of a parent key, or MISSING. The keys in `values` override single items of it.
     in_json: object = MISSING
@@ -51,18 +51,18 @@ class Offer(NamedTuple):
         found = {rest: value_at(self.table, (self.name, *rest.split("/")[1:])) for rest in self.values}
         return [self.key + rest for rest, value in found.items() if not isinstance(value, str)]
 
-    def renamed(self, suffix: str) -> Offer:
+    def renamed(self, suffix: str) -> UndeclaredEntry:
         """Return a copy in which `suffix` is appended to each name that is not a declared field. The values are the same."""
         values = {"".join(f"/{name}{suffix}" for name in rest.split("/")[1:]): value for rest, value in self.values.items()}
         return self._replace(name=self.name if self.is_field else self.name + suffix, values=values)
 
-    def leaves(self) -> list[Offer]:
-        """Return a separate `Offer` for each key that is nested below this entry."""
+    def leaves(self) -> list[UndeclaredEntry]:
+        """Return a separate `UndeclaredEntry` for each key that is nested below this entry."""
         found = []
         for rest, value in self.values.items():
             *within, name = self.name, *rest.split("/")[1:]
             if within and isinstance(table := value_at(self.table, tuple(within)), dict):
-                found.append(Offer(self.model, table, name, self.key + rest, {"": value}, within=tuple(within)))
+                found.append(UndeclaredEntry(self.model, table, name, self.key + rest, {"": value}, within=tuple(within)))
         return found
 
     def put(self, is_typed: bool = True) -> None:
@@ -86,9 +86,9 @@ class Offer(NamedTuple):
         return self.table.pop(self.name, MISSING)
 
 
-def by_name(offers: Iterable[Offer]) -> list[list[Offer]]:
+def by_name(offers: Iterable[UndeclaredEntry]) -> list[list[UndeclaredEntry]]:
     """Group undeclared entries by their model class and name, so that one trial conversion can test a whole group."""
-    groups: dict[object, list[Offer]] = {}
+    groups: dict[object, list[UndeclaredEntry]] = {}
     for offer in offers:
         groups.setdefault((id(offer.model), offer.within, offer.name), []).append(offer)
     return list(groups.values())

@@ -1,7 +1,7 @@
 """Cooperative scheduling of long loops, so that they do not block the event loop.
 
-All work that grows with the number of clients, keys or history entries is written as a generator (`Steps`). `LongWork` runs such
-generators for a limited time in each turn (event loop iteration).
+All work that grows with the number of clients, keys or history entries is written as a generator (`Steps`).
+`CooperativeScheduler` runs such generators for a limited time in each turn (event loop iteration).
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from hraft.turn_share import SLICE_SECONDS, TurnShare
+from hraft.time_budget import SLICE_SECONDS, TimeBudget
 
 T = TypeVar("T")
 #: A generator that does its work in steps of at most a millisecond, yields between them, and returns the result. Other code runs
 #: at each `yield`, so any shared state can have changed afterwards.
 Steps: TypeAlias = Generator[None, None, T]
 
-#: The number of steps that `LongWork.run` executes immediately, before it schedules the rest for later.
+#: The number of steps that `CooperativeScheduler.run` executes immediately, before it schedules the rest for later.
 IMMEDIATE_STEPS_COUNT: Final = 2
 #: A job with more steps than this counts as large. Large jobs run one after the other, and short jobs can overtake them.
 SHORT_STEPS_COUNT: Final = 32
@@ -29,7 +29,7 @@ SHORT_STEPS_COUNT: Final = 32
 PARKED_COUNT: Final = 64
 
 
-def at_once(steps: Steps[T]) -> T:
+def run_to_completion(steps: Steps[T]) -> T:
     """Run all steps now, and return their result."""
     try:
         while True:
@@ -38,8 +38,8 @@ def at_once(steps: Steps[T]) -> T:
         return cast(T, stop.value)
 
 
-def in_turn() -> Steps[None]:
-    """Yield often enough that `LongWork` classifies the calling job as large, and so runs it after the other large jobs.
+def wait_behind_large_jobs() -> Steps[None]:
+    """Yield often enough that the scheduler classifies the calling job as large, and so runs it after the other large jobs.
 
     Do this before a step with a large result. Otherwise every waiting response would hold such a result at the same time, and no
     memory budget counts these results.
@@ -49,7 +49,7 @@ def in_turn() -> Steps[None]:
 
 
 def no_steps() -> Steps[None]:
-    """Return an empty job. Code that awaits `LongWork.start(no_steps())` resumes within the time budget of that `LongWork`."""
+    """Return an empty job. Code that awaits `scheduler.start(no_steps())` resumes within that scheduler's time budget."""
     yield from ()
 
 
@@ -66,7 +66,7 @@ class _Job:
         self.is_running = False
 
 
-class LongWork(TurnShare):
+class CooperativeScheduler(TimeBudget):
     """Runs generators (`Steps`) as jobs, for a limited time in each turn (event loop iteration).
 
     Jobs run in the order of their arrival. A job begins in the queue of short jobs, and moves to the queue of large jobs after
@@ -134,7 +134,7 @@ class LongWork(TurnShare):
 
     def after_present_jobs(self) -> Deferred[None]:
         """Return a Deferred that fires when all jobs that were added so far have finished."""
-        return self.begin(in_turn())
+        return self.begin(wait_behind_large_jobs())
 
     def stop(self) -> None:
         """Cancel all queued jobs. Their Deferreds never fire."""

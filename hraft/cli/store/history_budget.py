@@ -14,7 +14,7 @@ from hraft.errors import ResultTooLarge
 from hraft.kv.history import EVENT_BYTES
 
 
-class HistoryRoom:
+class HistoryBudget:
     """Warns if an import's changes exceed the limits of the store's history. Sizes are counted as in `hraft.kv.history`."""
 
     def __init__(self, warn: Warn) -> None:

@@ -18,7 +18,7 @@ from typing import Any, Literal, get_args, get_origin
 from hraft.client.mirrors.settings.models import MISSING, alternatives, is_class, is_container
 from hraft.durations import parse_seconds
 
-_TRUTH_VALUES = {
+_BOOLEANS = {
     **dict.fromkeys(("true", "on", "yes", "1", "y", "t"), True),
     **dict.fromkeys(("false", "off", "no", "0", "n", "f"), False),
 }
@@ -28,7 +28,7 @@ _DATE_OR_INFINITE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}(T.*)?|[0-9]{2}:[0-9]
 _DAY_AND_TIME = re.compile(r"(?:([0-9]{4}-[0-9]{2}-[0-9]{2})(?:[T ]|$))?(?:([0-9]{1,2}):([0-9]{2}))?")
 
 
-class Fraction(float):
+class JsonFloat(float):
     """A JSON float that keeps its original digits, so that it can be converted to a `Decimal` without rounding."""
 
     digits: str
@@ -37,7 +37,7 @@ class Fraction(float):
         self.digits = digits
 
 
-class Spelling:
+class ValueParser:
     """Parses key values for one type annotation. `kinds` are the types that the annotation allows."""
 
     def __init__(self, annotation: Any) -> None:
@@ -65,7 +65,7 @@ class Spelling:
         return kind in (int, float, bool, Decimal, date, datetime, time, timedelta, *self.containers, *self.lists)
 
     def read(self, value: bytes) -> object:
-        """Parse the stored value of a key. JSON lists and objects are decoded, and the floats in them become `Fraction`."""
+        """Parse the stored value of a key. JSON lists and objects are decoded, and the floats in them become `JsonFloat`."""
         try:
             text = value.decode()
         except UnicodeDecodeError:
@@ -92,8 +92,8 @@ class Spelling:
             if number in self._scalars:
                 with suppress(ValueError):
                     return number(text)
-        if bool in self._scalars and text.lower() in _TRUTH_VALUES:
-            return _TRUTH_VALUES[text.lower()]
+        if bool in self._scalars and text.lower() in _BOOLEANS:
+            return _BOOLEANS[text.lower()]
         found = decoded(text)
         return text if found is MISSING else found
 
@@ -105,8 +105,8 @@ class Spelling:
         """
         if self._takes_text or text in self.choices:
             return text
-        if bool in self.kinds and text.lower() in _TRUTH_VALUES and not text.isdigit():
-            return _TRUTH_VALUES[text.lower()]
+        if bool in self.kinds and text.lower() in _BOOLEANS and not text.isdigit():
+            return _BOOLEANS[text.lower()]
         with suppress(ValueError, OverflowError):
             if (found := _DAY_AND_TIME.fullmatch(text)) is not None and text:
                 day, clock = found[1], time(int(found[2] or 0), int(found[3] or 0))
@@ -119,7 +119,7 @@ class Spelling:
                 return timedelta(seconds=parse_seconds(text))
         return text
 
-    def number(self, number: Fraction) -> float | Decimal:
+    def number(self, number: JsonFloat) -> float | Decimal:
         return Decimal(number.digits) if Decimal in self.kinds and float not in self.kinds else float(number)
 
     def may_be_other(self, text: str, is_in_json: bool = False) -> bool:
@@ -133,7 +133,7 @@ class Spelling:
             return False
         if is_in_json:
             return _DATE_OR_INFINITE.fullmatch(text) is not None
-        is_truth_value = bool in self._scalars and text.strip().lower() in _TRUTH_VALUES
+        is_truth_value = bool in self._scalars and text.strip().lower() in _BOOLEANS
         return is_truth_value or _NOT_A_STRING.fullmatch(text.strip()) is not None
 
     def may_be_text(self, value: bytes, result: object) -> bool:
@@ -145,7 +145,7 @@ def decoded(text: str) -> object:
     """Decode `text` if it is a JSON list or object. Otherwise, return MISSING."""
     if text.startswith(("[", "{")):
         with suppress(ValueError, RecursionError):
-            return json.loads(text, parse_float=Fraction)
+            return json.loads(text, parse_float=JsonFloat)
     return MISSING
 
 

@@ -1,4 +1,4 @@
-"""`TypedFollower`: converts the keys of a mirror into an instance of the application's model, and validates them."""
+"""`TypedSynchronizer`: converts the keys of a mirror into an instance of the application's model, and validates them."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.cache import Pairs, Position, State
 from hraft.client.mirrors.change_queue import merged
-from hraft.client.mirrors.follower import NOT_BEGUN, Follower, OnChange, difference
 from hraft.client.mirrors.settings import SettingsReader
+from hraft.client.mirrors.synchronizer import NOT_BEGUN, OnChange, Synchronizer, difference
 from hraft.client.results import Event
 from hraft.client.routing.clusters import has_same_ids
 
@@ -33,8 +33,8 @@ LOOK_BACK_COUNT = 8
 _Steps: TypeAlias = list[tuple[State, list[Event]]]
 
 
-class TypedFollower(Follower, Generic[T]):
-    """A follower that exposes the latest state that passes the model's validation, as an instance of the model.
+class TypedSynchronizer(Synchronizer, Generic[T]):
+    """A synchronizer that exposes the latest state that passes the model's validation, as an instance of the model.
 
     While the keys in the store are invalid, `value` stays the same and the changes are withheld from `on_change`. They are
     delivered with the next valid state. When changes arrive faster than they can be converted, their states are collected and
@@ -62,7 +62,7 @@ class TypedFollower(Follower, Generic[T]):
         self._withheld: list[Event] = []
         #: The states that have arrived since the last conversion.
         self._unconverted: _Steps = []
-        self._rests_until = float("-inf")
+        self._cooldown_until = float("-inf")
         self._has_timer = False
         #: Whether `value` was built from the latest keys that the mirror has received.
         self._is_current = False
@@ -127,7 +127,7 @@ class TypedFollower(Follower, Generic[T]):
             self.good = self.good[0], replace(self.good[1], position=Position(self._cluster, self._revision))
         self._is_current = False
         self._unconverted.append((state, events))
-        if is_behind or self._driver.seconds() < self._rests_until:
+        if is_behind or self._driver.seconds() < self._cooldown_until:
             return state.position.revision, []
         shown = self._convert()
         cached = self._cached if self.good is None else None
@@ -146,9 +146,9 @@ class TypedFollower(Follower, Generic[T]):
         self._note_change()
         self._report()
 
-    async def _show_after_rest(self) -> None:
+    async def _show_after_cooldown(self) -> None:
         try:
-            await self.scope.pause(self._rests_until - self._driver.seconds())
+            await self.scope.pause(self._cooldown_until - self._driver.seconds())
         finally:
             self._has_timer = False
         survived = self._survived_errors
@@ -185,7 +185,7 @@ class TypedFollower(Follower, Generic[T]):
         self._error = last if isinstance(last, InvalidSettings) else None
         self._is_current = self._error is None
         now = self._driver.seconds()
-        self._rests_until = now + (now - began_at) * _REST_SHARE
+        self._cooldown_until = now + (now - began_at) * _REST_SHARE
         return state.position.revision, events
 
     def _earlier(self, steps: _Steps, error: InvalidSettings, tries_count: int) -> int:
@@ -231,7 +231,7 @@ class TypedFollower(Follower, Generic[T]):
 
     def _start_timer(self) -> None:
         try:
-            self._driver.start(self._show_after_rest)
+            self._driver.start(self._show_after_cooldown)
         except NoThread:
             self._has_timer = False
             self._show_all()

@@ -40,7 +40,7 @@ VALUES = DATA + b"value/"
 #: Like `VALUES`, but for writes that are guarded by a lock.
 GUARDED = b"guarded/"
 #: The prefix of keys that are created and then deleted. Each key ends with the unique number of the write that deletes it.
-DOOMED = DATA + b"doomed/"
+TO_DELETE = DATA + b"doomed/"
 #: The key prefix of the candidates in the election.
 CANDIDATES = b"election/leader-"
 
@@ -69,7 +69,7 @@ class _Claim:
     began_at_seconds: float
 
 
-class Truth:
+class Oracle:
     """The test oracle: compares the results that clients receive with `history`, and passes each violation to `report`."""
 
     def __init__(self, history: History, report: Callable[[Violation], None]) -> None:
@@ -202,7 +202,7 @@ def _record_of(pair: KeyValue) -> Record:
 def _number_of(event: Event) -> int:
     """Return the number of the write that has caused an event, or 0."""
     if event.record is None:
-        return int(event.key.removeprefix(DOOMED)) if event.key.startswith(DOOMED) else 0
+        return int(event.key.removeprefix(TO_DELETE)) if event.key.startswith(TO_DELETE) else 0
     if event.key.startswith(COUNTERS):
         return int(event.record.value) - (int(event.previous.value) if event.previous else 0)
-    return int(event.record.value) if event.key.startswith((VALUES, DOOMED, GUARDED)) else 0
+    return int(event.record.value) if event.key.startswith((VALUES, TO_DELETE, GUARDED)) else 0

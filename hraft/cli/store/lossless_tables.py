@@ -29,7 +29,7 @@ class Candidate(NamedTuple):
         return len(self.findings.errors), len(self.unordered) + len(self.comparison.wrong if self.comparison else ())
 
 
-def with_surviving_tables(
+def with_lossless_tables(
     model: Any,
     parsed: dict[str, Any],
     values: dict[bytes, bytes],

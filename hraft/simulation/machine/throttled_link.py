@@ -28,7 +28,7 @@ def size_on_link(message: object) -> int:
 
 
 @dataclass(slots=True)
-class Waiting:
+class QueuedMessage:
     """A message that has not crossed the link yet."""
 
     left_bytes: int
@@ -41,7 +41,7 @@ class Waiting:
     partly_crossed: Callable[[], None]
 
 
-class NarrowLink:
+class ThrottledLink:
     """One direction of a bandwidth-limited link between two nodes.
 
     Two connections share the bandwidth and take turns sending: `messages` queues ordinary messages, and `bulk` queues snapshot
@@ -51,12 +51,12 @@ class NarrowLink:
     def __init__(self, clock: IReactorTime, bytes_per_second: float) -> None:
         self.bytes_per_second = bytes_per_second
         self.crossed_bytes = 0
-        self.messages: deque[Waiting] = deque()
-        self.bulk: deque[Waiting] = deque()
+        self.messages: deque[QueuedMessage] = deque()
+        self.bulk: deque[QueuedMessage] = deque()
         self._clock = clock
         self._is_busy = False
 
-    def add(self, waiting: Waiting, is_bulk: bool) -> None:
+    def add(self, waiting: QueuedMessage, is_bulk: bool) -> None:
         queue = self.bulk if is_bulk else self.messages
         queue.append(waiting)
         if not self._is_busy:
@@ -68,12 +68,12 @@ class NarrowLink:
             while queue:
                 queue.popleft().crossed()
 
-    def _begin_turn(self, queue: deque[Waiting]) -> None:
+    def _begin_turn(self, queue: deque[QueuedMessage]) -> None:
         self._is_busy = True
         size_bytes = min(queue[0].left_bytes, max(1, int(self.bytes_per_second * _TURN_SECONDS)))
         self._clock.callLater(size_bytes / self.bytes_per_second, self._end_turn, queue, size_bytes)
 
-    def _end_turn(self, queue: deque[Waiting], size_bytes: int) -> None:
+    def _end_turn(self, queue: deque[QueuedMessage], size_bytes: int) -> None:
         self._is_busy = False
         if queue:  # The queue is empty if `flush` was called during this turn.
             self.crossed_bytes += size_bytes

@@ -16,7 +16,7 @@ from hraft.client.client import Client
 _NAMED_COUNT: Final = 5
 
 
-def report_marks(keys: Sequence[bytes], outcome: str, way_out: str, warn: Warn) -> None:
+def report_checkpoints(keys: Sequence[bytes], outcome: str, way_out: str, warn: Warn) -> None:
     """Warn that a command has skipped the job checkpoints `keys`, if there are any.
 
     `outcome` describes what happened to them, such as "not pruned". `way_out` tells the user how to change them anyway.
@@ -27,7 +27,7 @@ def report_marks(keys: Sequence[bytes], outcome: str, way_out: str, warn: Warn) 
         warn(f"keys that look like marks of `once`, Celery beat or rate limits are {outcome}: {names}{more}; {way_out}")
 
 
-async def without_passed_marks(client: Client, values: Mapping[bytes, bytes], warn: Warn) -> dict[bytes, bytes]:
+async def without_stale_checkpoints(client: Client, values: Mapping[bytes, bytes], warn: Warn) -> dict[bytes, bytes]:
     """Return the file's keys without the job checkpoints whose stored progress is equal to the file's or ahead of it."""
     kept, passed = dict(values), []
     for key, value in values.items():
@@ -37,5 +37,5 @@ async def without_passed_marks(client: Client, values: Mapping[bytes, bytes], wa
         if (checkpoint_position(key, stored.value) or []) >= position:
             del kept[key]
             passed += [key] if stored.value != value else []
-    report_marks(passed, "not set back", "`hraft put` sets them", warn)
+    report_checkpoints(passed, "not set back", "`hraft put` sets them", warn)
     return kept

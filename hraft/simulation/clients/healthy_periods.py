@@ -45,7 +45,7 @@ class Spans:
         return max([0.0, *(min(end_seconds, last) - max(begin_seconds, first) for first, last in self._spans)])
 
 
-class Calm:
+class HealthyPeriods:
     """Records the healthy periods of one client, in which the cluster is usable for it.
 
     Call `observe` several times a second. Each `Spans` attribute holds the periods for one definition of "healthy".

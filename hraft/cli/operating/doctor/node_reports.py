@@ -43,7 +43,7 @@ class Login(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class NodeReport:
     """What `hraft doctor` has collected from one node, or the error of the attempt."""
 
     name: str
@@ -89,7 +89,7 @@ class Look:
         return bool(self.status["leader"]["id"]) if self.status else None
 
     @property
-    def sole_voter_life(self) -> str:
+    def sole_voter_process_id(self) -> str:
         """The unique id of the node's running process if the node is the only voter of its cluster; otherwise empty."""
         if self.claim is not None and self.claim.is_voter and self.claim.voters_count == 1:
             return self.claim.life
@@ -102,15 +102,15 @@ class Look:
         return index
 
 
-async def look_at_all(client: Client, caller: Caller, endpoints: str, wall: Callable[[], float]) -> list[Look]:
+async def collect_node_reports(client: Client, caller: Caller, endpoints: str, wall: Callable[[], float]) -> list[NodeReport]:
     """Request the state of the endpoints, of all other members, and of any other clusters that these nodes have detected.
 
     `endpoints` is a comma-separated list, and `wall` returns the wall clock time. If a request to a node fails, the error is
-    stored in that node's `Look`. Raises BadAddress for an invalid endpoint.
+    stored in that node's `NodeReport`. Raises BadAddress for an invalid endpoint.
     """
     named = list(dict.fromkeys(parse_endpoint(text.strip()) for text in endpoints.split(",") if text.strip()))
     asked = await _together([_look(client, caller, url, url, wall) for url in named])
-    looks = _without_duplicates(await _behind(caller, asked))
+    looks = _without_duplicates(await _expand_load_balancers(caller, asked))
     if not of_main_cluster(looks):
         return looks
     asked_urls = set(named)
@@ -118,7 +118,7 @@ async def look_at_all(client: Client, caller: Caller, endpoints: str, wall: Call
         names = {url: name for url, name in _further_urls(looks).items() if url not in asked_urls}
         asked_urls.update(names)
         if _has_other_cluster(looks):
-            requests = [_look_with_care(client, caller, name, url, wall, asked) for url, name in names.items()]
+            requests = [_query_untrusted_node(client, caller, name, url, wall, asked) for url, name in names.items()]
         else:
             requests = [_look(client, caller, name, url, wall) for url, name in names.items()]
         found = [replace(look, is_endpoint=False) for look in await _together(requests)]
@@ -129,13 +129,13 @@ async def look_at_all(client: Client, caller: Caller, endpoints: str, wall: Call
     members = _members(main)
     with_address = {member.node_id for member in members if member.http_address} | {look.name for look in main}
     for node_id in sorted({member.node_id for member in members} - with_address):
-        looks.append(Look(node_id, "", "no member that responded has its HTTP address", is_endpoint=False))
+        looks.append(NodeReport(node_id, "", "no member that responded has its HTTP address", is_endpoint=False))
     return await _with_online(client, caller, looks, main)
 
 
-def by_cluster(looks: Sequence[Look]) -> list[list[Look]]:
+def by_cluster(looks: Sequence[NodeReport]) -> list[list[NodeReport]]:
     """Group the nodes by cluster. Nodes that were removed from their cluster are left out, because their state is outdated."""
-    clusters: dict[str, list[Look]] = {}
+    clusters: dict[str, list[NodeReport]] = {}
     for look in looks:
         if look.cluster is not None and look.removed_index is None:
             clusters.setdefault(look.cluster, []).append(look)
@@ -143,20 +143,20 @@ def by_cluster(looks: Sequence[Look]) -> list[list[Look]]:
     for nodes in clusters.values():
         # If the data directory of a one-node cluster is copied, the nodes that run on the copies have the same cluster id. But
         # each is a separate cluster, so each gets its own group.
-        copies = [look for look in nodes if look.sole_voter_life][1:]
+        copies = [look for look in nodes if look.sole_voter_process_id][1:]
         groups.append([look for look in nodes if look not in copies])
         groups += [[look] for look in copies]
     return groups
 
 
-def of_main_cluster(looks: Sequence[Look]) -> list[Look]:
+def of_main_cluster(looks: Sequence[NodeReport]) -> list[NodeReport]:
     """Choose the main cluster, which is checked in detail, and return those of its nodes that have returned a status.
 
     A cluster with a leader is preferred, then a cluster that responds at an endpoint from the command line, and then the cluster
     with the most members. The result is empty if no node that may receive credentials has returned a status.
     """
 
-    def priority(nodes: list[Look]) -> tuple[bool, bool, int]:
+    def priority(nodes: list[NodeReport]) -> tuple[bool, bool, int]:
         members_count = len({member.node_id for member in _members(nodes)})
         return any(look.has_leader for look in nodes), any(look.is_endpoint for look in nodes), members_count
 
@@ -164,7 +164,7 @@ def of_main_cluster(looks: Sequence[Look]) -> list[Look]:
     return max(filter(None, groups), key=priority, default=[])
 
 
-def to_check(looks: Sequence[Look]) -> list[Look]:
+def to_check(looks: Sequence[NodeReport]) -> list[NodeReport]:
     """Return the nodes to check in detail: the endpoints from the command line, and the members of the main cluster.
 
     The remaining nodes belong to other clusters, and are used only by the split brain check.
@@ -181,7 +181,7 @@ def to_check(looks: Sequence[Look]) -> list[Look]:
     return checked
 
 
-def other_urls(looks: Sequence[Look]) -> list[str]:
+def other_urls(looks: Sequence[NodeReport]) -> list[str]:
     """Return the URLs at which these nodes have detected other clusters. An invalid address is returned unchanged."""
     urls = []
     for look in looks:
@@ -199,15 +199,15 @@ def other_urls(looks: Sequence[Look]) -> list[str]:
     return urls
 
 
-def _members(looks: Sequence[Look]) -> list[Member]:
+def _members(looks: Sequence[NodeReport]) -> list[Member]:
     return [member for look in looks if look.view is not None for member in look.view.members]
 
 
-def _has_other_cluster(looks: Sequence[Look]) -> bool:
+def _has_other_cluster(looks: Sequence[NodeReport]) -> bool:
     return len(by_cluster(looks)) > 1 or bool(other_urls(looks))
 
 
-def _further_urls(looks: Sequence[Look]) -> dict[str, str]:
+def _further_urls(looks: Sequence[NodeReport]) -> dict[str, str]:
     """Return the URLs to request next: those of members that have not responded yet, and those of other clusters.
 
     The result maps each URL to a name for use in messages.
@@ -223,17 +223,17 @@ def _further_urls(looks: Sequence[Look]) -> dict[str, str]:
     return names
 
 
-def _without_duplicates(looks: Sequence[Look]) -> list[Look]:
-    """Return only the first `Look` for each node. There can be several, because two URLs may lead to the same node."""
-    unique: dict[tuple[str | None, str, str], Look] = {}
+def _without_duplicates(looks: Sequence[NodeReport]) -> list[NodeReport]:
+    """Return only the first `NodeReport` for each node. There can be several, because two URLs may lead to the same node."""
+    unique: dict[tuple[str | None, str, str], NodeReport] = {}
     for look in looks:
-        process = look.url if look.cluster is None else look.sole_voter_life
+        process = look.url if look.cluster is None else look.sole_voter_process_id
         unique.setdefault((look.cluster, look.name, process), look)
     return list(unique.values())
 
 
-async def _behind(caller: Caller, asked: Sequence[Look]) -> list[Look]:
-    """Replace each `Look` that was collected through a load balancer with one `Look` for each node behind the balancer.
+async def _expand_load_balancers(caller: Caller, asked: Sequence[NodeReport]) -> list[NodeReport]:
+    """Replace each report that was collected through a load balancer with one report for each node behind the balancer.
 
     The original is unusable, because its status, view and metrics may come from different nodes.
     """
@@ -261,12 +261,14 @@ async def _behind(caller: Caller, asked: Sequence[Look]) -> list[Look]:
         for status in statuses:
             name = status["me"]["id"]
             seen = views.get(status["cluster_id"], ClusterView(status["cluster_id"], status["term"], None, ()))
-            node = Look(name, look.url, status=status, view=seen, metrics=metrics.get(name, {}), is_shared=True)
+            node = NodeReport(name, look.url, status=status, view=seen, metrics=metrics.get(name, {}), is_shared=True)
             looks.append(replace(node, claim=claims.get((node.cluster or "", name))))
     return looks
 
 
-async def _with_online(client: Client, caller: Caller, looks: Sequence[Look], main: Sequence[Look]) -> list[Look]:
+async def _with_online(
+    client: Client, caller: Caller, looks: Sequence[NodeReport], main: Sequence[NodeReport]
+) -> list[NodeReport]:
     """Return `looks` with `is_online` set for each member that has not responded, but that the leader has contact with.
 
     `main` has the nodes of the main cluster. The first of them is asked for the leader's last contact with each member.
@@ -283,12 +285,14 @@ async def _with_online(client: Client, caller: Caller, looks: Sequence[Look], ma
     return [replace(look, view=view) if look in main else replace(look, is_online=look.name in online) for look in looks]
 
 
-async def _together(requests: Sequence[Coroutine[Any, Any, Look]]) -> list[Look]:
-    answers: list[tuple[bool, Look]] = await DeferredList(list(map(Deferred.fromCoroutine, requests)), fireOnOneErrback=True)
+async def _together(requests: Sequence[Coroutine[Any, Any, NodeReport]]) -> list[NodeReport]:
+    answers: list[tuple[bool, NodeReport]] = await DeferredList(
+        list(map(Deferred.fromCoroutine, requests)), fireOnOneErrback=True
+    )
     return [look for _, look in answers]
 
 
-async def _look(client: Client, caller: Caller, name: str, url: str, wall: Callable[[], float]) -> Look:
+async def _look(client: Client, caller: Caller, name: str, url: str, wall: Callable[[], float]) -> NodeReport:
     try:
         status = await client.status(url)
         view = await client.cluster(url)
@@ -299,7 +303,7 @@ async def _look(client: Client, caller: Caller, name: str, url: str, wall: Calla
         return replace(_failed(name, url, error), claim=await claim_at(caller, url))
     except (ClientError, KeyError, TypeError) as error:
         return _failed(name, url, error)
-    look = Look(name, url, status=status, view=view, metrics=metrics, clock_ahead_seconds=ahead_seconds, logins=logins)
+    look = NodeReport(name, url, status=status, view=view, metrics=metrics, clock_ahead_seconds=ahead_seconds, logins=logins)
     claim = await claim_at(caller, url)
     # Keep the /v1/discovery response only if it is from the same node as the status. Behind a load balancer, it may be from
     # another node.
@@ -308,9 +312,9 @@ async def _look(client: Client, caller: Caller, name: str, url: str, wall: Calla
     return look
 
 
-async def _look_with_care(
-    client: Client, caller: Caller, name: str, url: str, wall: Callable[[], float], endpoints: Sequence[Look]
-) -> Look:
+async def _query_untrusted_node(
+    client: Client, caller: Caller, name: str, url: str, wall: Callable[[], float], endpoints: Sequence[NodeReport]
+) -> NodeReport:
     """Request the state of a node that may belong to another cluster, without leaking credentials to it.
 
     The node receives credentials only if its cluster comes from the same data as the cluster of one of the `endpoints`. If any
@@ -325,22 +329,22 @@ async def _look_with_care(
     if is_related and not is_downgrade:
         look = await _look(client, caller, name, url, wall)
     else:
-        look = replace(await _look_without_login(caller, name, url), claim=claim, is_anonymous=True)
+        look = replace(await _query_without_login(caller, name, url), claim=claim, is_anonymous=True)
     return look if look.status else replace(look, claim=claim)
 
 
-async def _look_without_login(caller: Caller, name: str, url: str) -> Look:
+async def _query_without_login(caller: Caller, name: str, url: str) -> NodeReport:
     try:
         status = read_object(await read_without_login(caller, url, "/v1/status"))
         view = read_cluster(await read_without_login(caller, url, "/v1/cluster"))
-        return Look(status["me"]["id"], url, status=status, view=view)
+        return NodeReport(status["me"]["id"], url, status=status, view=view)
     except (ClientError, KeyError, TypeError) as error:
         return _failed(name, url, error)
 
 
-def _failed(name: str, url: str, error: Exception) -> Look:
+def _failed(name: str, url: str, error: Exception) -> NodeReport:
     is_refusal = isinstance(error, LoginNeeded | Forbidden)
-    return Look(name, url, " ".join(str(error).removeprefix(f"{name}: ").split()) or repr(error), is_refusal)
+    return NodeReport(name, url, " ".join(str(error).removeprefix(f"{name}: ").split()) or repr(error), is_refusal)
 
 
 async def _logins(client: Client, url: str) -> dict[str, Login] | None:

@@ -62,7 +62,7 @@ LARGE_VALUE_CHARACTERS = 50_000
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
+class WorldConfig:
     """The parameters of one simulation run. `faults` maps each enabled kind of fault to its mean interval in seconds."""
 
     seed: int
@@ -130,7 +130,7 @@ class Selection:
     clients_count: int | None = None
     kinds: tuple[str, ...] | None = None
 
-    def shape(self) -> Shape:
+    def shape(self) -> WorldConfig:
         """Return all parameters of the selected simulation run."""
         given = {"nodes_count": self.nodes_count, "clients_count": self.clients_count, "kinds": self.kinds}
         return draw_shape(self.seed, self.seconds, **{name: value for name, value in given.items() if value is not None})
@@ -147,11 +147,11 @@ class Selection:
         return f"python -m hraft.simulation --seed {self.seed}{''.join(given)}"
 
 
-def draw_shape(seed: int, seconds: float = WORLD_SECONDS, **given: Any) -> Shape:
+def draw_shape(seed: int, seconds: float = WORLD_SECONDS, **given: Any) -> WorldConfig:
     """Choose the parameters of a simulation run at random from `seed`.
 
-    Each keyword argument in `given` overrides one field of `Shape`, without changing the random choice of the other fields. The
-    exception is `kinds`, which restricts the run to these kinds of faults; the seed still decides which of them are enabled.
+    Each keyword argument in `given` overrides one field of `WorldConfig`, without changing the random choice of the other fields.
+    The exception is `kinds`, which restricts the run to these kinds of faults; the seed still decides which of them are enabled.
     """
     kinds = given.pop("kinds", ALL_KINDS)
     random = Random(f"{seed}/shape")
@@ -174,7 +174,7 @@ def draw_shape(seed: int, seconds: float = WORLD_SECONDS, **given: Any) -> Shape
         heartbeat_interval_ticks, election_timeout_ticks, tick_seconds = 1, random.choice((3, 4, 6)), 0.1
         disk_seconds = min(disk_seconds, 0.01)
     entries_count = random.choice((5, 10, 20, 50, 100))
-    shape = Shape(
+    shape = WorldConfig(
         seed=seed,
         seconds=seconds,
         nodes_count=nodes_count,

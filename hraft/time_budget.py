@@ -28,10 +28,10 @@ LOCKS_TURN_SECONDS: Final = 0.005
 SLICE_SECONDS: Final = 0.002
 
 
-class DeferredCall(msgspec.Struct, eq=False):
-    """A call that `TurnShare.later` has postponed to a later event loop iteration. It is not a Twisted Deferred."""
+class PostponedCall(msgspec.Struct, eq=False):
+    """A call that `TimeBudget.later` has postponed to a later event loop iteration. It is not a Twisted Deferred."""
 
-    share: TurnShare
+    share: TimeBudget
     function: Callable[[], object]
 
     def cancel(self) -> None:
@@ -39,7 +39,7 @@ class DeferredCall(msgspec.Struct, eq=False):
         self.share.cancel(self)
 
 
-class TurnShare:
+class TimeBudget:
     """A time budget for one kind of work in each turn (event loop iteration).
 
     Twisted serves every ready connection in one turn, so without a budget, many connections could make a turn arbitrarily long.
@@ -55,7 +55,7 @@ class TurnShare:
         #: this much time has been used since the last reset, which may be several turns ago.
         self._timed_seconds = limit_seconds / 2
         self._used_seconds = 0.0
-        self._waiting: dict[DeferredCall, None] = {}
+        self._waiting: dict[PostponedCall, None] = {}
         self._next_turn: IDelayedCall | None = None
 
     def spend(self, seconds: float) -> None:
@@ -65,18 +65,18 @@ class TurnShare:
             self.is_over = self._used_seconds >= self._limit_seconds
             self._wake()
 
-    def later(self, function: Callable[[], object]) -> DeferredCall:
+    def later(self, function: Callable[[], object]) -> PostponedCall:
         """Postpone a call until the events of this event loop iteration are handled, and the budget has time for it.
 
         Postponed calls run in the order in which they were added.
         """
-        call = DeferredCall(self, function)
+        call = PostponedCall(self, function)
         self._waiting[call] = None
         if self._next_turn is None:
             self._wake()
         return call
 
-    def cancel(self, call: DeferredCall) -> None:
+    def cancel(self, call: PostponedCall) -> None:
         """Cancel a call, if it still waits."""
         self._waiting.pop(call, None)
         self._stop_timer_if_idle()

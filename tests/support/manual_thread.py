@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.testing import MemoryReactorClock
 
 
-class HeldThread:
+class ManualThread:
     """Stores jobs, and runs them when the test calls it."""
 
     def __init__(self) -> None:
@@ -28,7 +28,7 @@ class HeldThread:
         return len(jobs)
 
 
-class DeafReactor(MemoryReactorClock):
+class NullReactor(MemoryReactorClock):
     """A reactor for services whose threads have results that the test does not wait for."""
 
     def callFromThread(self, function: Callable[..., Any], *arguments: Any) -> None:

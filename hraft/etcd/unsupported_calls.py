@@ -26,7 +26,7 @@ MISSING_CALLS: Final = (
 )
 
 
-def check_is_not_missing(call: str) -> None:
+def check_is_supported_call(call: str) -> None:
     """Raise EtcdError if `call` is the gRPC name or the JSON gateway path of an unsupported call."""
     for name, path, instead in MISSING_CALLS:
         if call in (name, path):

@@ -1,6 +1,6 @@
 """Runs a situation with real nodes whose Raft ports share one narrow link, and prints what was counted as JSON.
 
-    unshare --map-root-user --net python -m tests.long.process.narrow_link SITUATION MEGABITS FOLDER
+    unshare --map-root-user --net python -m tests.long.process.throttled_link SITUATION MEGABITS FOLDER
 
 It shapes the loopback device of its network namespace with `tc`. Requests of clients pass by the link.
 """

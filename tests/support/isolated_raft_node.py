@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from hraft.raft.codec import new_entry
-from hraft.raft.invariants import check_state, check_step, facts
+from hraft.raft.invariants import check_state, check_step, summarize_state
 from hraft.raft.node import RaftNode
 from hraft.raft.types import (
     ORIGIN,
@@ -70,7 +70,7 @@ def of_kind(sent: list[Sent], kind: type[Kind], to: str | None = None) -> list[K
     return [message for name, message in sent if isinstance(message, kind) and to in (None, name)]
 
 
-class Solo:
+class IsolatedRaftNode:
     """The Raft node `n1`. If `saves` is true, its saves complete at once; otherwise only when the test calls `save()`.
 
     Unless it is `fresh`, the node begins as if it had received nothing from a leader for an election timeout.
@@ -110,12 +110,12 @@ class Solo:
 
     def act(self, event: Callable[[], Any]) -> list[Sent]:
         """Let one event happen; returns what was sent then."""
-        before = facts(self.state)
+        before = summarize_state(self.state)
         try:
             event()
         finally:
             check_state(self.state)
-            check_step(before, facts(self.state))
+            check_step(before, summarize_state(self.state))
             sent = self._settle()
         return sent
 
@@ -206,10 +206,10 @@ class Solo:
         return sent
 
 
-def compacted_leader(settings: Settings | None = None) -> Solo:
+def compacted_leader(settings: Settings | None = None) -> IsolatedRaftNode:
     """A leader whose log begins after 5; its no-op is entry 6."""
     snapshot = Snapshot(5, 1, THREE)
-    solo = Solo((), HardState(1), snapshot, snapshot.id, settings or Settings(10, 3))
+    solo = IsolatedRaftNode((), HardState(1), snapshot, snapshot.id, settings or Settings(10, 3))
     solo.lead()
     return solo
 

@@ -1,11 +1,12 @@
-"""`Follower`: keeps a local copy of all keys with a prefix up to date. Each mirror has one follower.
+"""`Synchronizer`: keeps a local copy of all keys with a prefix up to date. Each mirror has one synchronizer.
 
-The follower reads all keys at one revision, and then watches for changes from that revision on. If the nodes fail later, it keeps
-its copy and retries. A revision alone does not identify a state, because a node's data directory may have been restored from an
-earlier copy. So after each lost connection, the follower reads the keys at the revision of its copy, and compares the two.
+The synchronizer reads all keys at one revision, and then watches for changes from that revision on. If the nodes fail later, it
+keeps its copy and retries. A revision alone does not identify a state, because a node's data directory may have been restored
+from an earlier copy. So after each lost connection, the synchronizer reads the keys at the revision of its copy, and compares the
+two.
 
-A follower can also start with keys that it inherits from a parent process or loads from a cache file. The application sees those
-keys until the first read from a node replaces them.
+A synchronizer can also start with keys that it inherits from a parent process or loads from a cache file. The application sees
+those keys until the first read from a node replaces them.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ NOT_BEGUN = "the mirror is empty before it begins: use it within `async with cli
 OnChange: TypeAlias = Callable[[Change], object]
 
 
-class _Reading(Struct, frozen=True):
+class _KeysSnapshot(Struct, frozen=True):
     """The result of reading all keys with the prefix at one revision.
 
     `serial` numbers the reads in the order in which they began. `known_revision` is the revision that the mirror's copy had when
@@ -84,7 +85,7 @@ class _Reading(Struct, frozen=True):
     known_revision: int
 
 
-class Follower:
+class Synchronizer:
     """Holds the local copy of a mirror's keys, and keeps it up to date.
 
     A plain mirror exposes the copy directly. A subclass can override `_show` and the related hooks to give the application
@@ -111,9 +112,9 @@ class Follower:
         self.display_prefix = self._prefix.decode("utf-8", "backslashreplace")
         self.start_timeout_seconds = start_timeout_seconds
         self._changes = ChangeQueue(self.scope, on_change, f"on_change of the mirror of {self.display_prefix!r}")
-        #: `is_noticed` is whether the mirror has an effect even if the application never reads it: it calls `on_change`, or it
-        #: writes a cache file.
-        self.has_callback, self.is_noticed = on_change is not None, on_change is not None or cache is not None
+        #: `has_side_effects` is whether the mirror has an effect even if the application never reads it: it calls `on_change`, or
+        #: it writes a cache file.
+        self.has_callback, self.has_side_effects = on_change is not None, on_change is not None or cache is not None
         #: The local copy of the keys, or None before the mirror has started. A revision that changes several keys replaces the
         #: whole dict, so that no reader sees only some of the changes.
         self.pairs: Pairs | None = None
@@ -125,7 +126,7 @@ class Follower:
         self._watch: WatchStream | None = None
         #: One token for each background task that has begun to run `_keep_following`. Only the first task follows the changes.
         #: The others exit at once.
-        self.followers: list[object] = []
+        self.synchronizers: list[object] = []
         #: Set when the first background attempt to load the keys has ended, whether it succeeded or was refused.
         self.attempted = self._driver.latch()
         #: The error with which the cluster has refused the mirror's request, if any.
@@ -133,7 +134,9 @@ class Follower:
         #: Protects the copy of the keys, which `sync` changes from another thread. While this lock is held, nothing is awaited
         #: and no signal handler runs.
         self._guard = Lock()
-        self.cache = None if cache is None else Cache(self.scope, cache, self._prefix, self._state_for_cache, self._locate)
+        self.cache = (
+            None if cache is None else Cache(self.scope, cache, self._prefix, self._state_for_cache, self._fetch_position)
+        )
         #: Set once the mirror has decided whether to start with the keys from its cache file.
         self.cache_tried = self._driver.latch()
         #: The state that was read from the cache file. It is kept only until `cache_tried` is set.
@@ -237,7 +240,7 @@ class Follower:
 
     def begin_empty(self) -> None:
         """Start with an empty set of keys, without contacting a node."""
-        self._take(_Reading({}, 0, None, self._driver.seconds(), 0, 0))
+        self._take(_KeysSnapshot({}, 0, None, self._driver.seconds(), 0, 0))
 
     def check_start(self) -> None:
         """Raise an exception if the application cannot start with the current state. Subclasses override this."""
@@ -326,7 +329,7 @@ class Follower:
         found = await cache.read()
         if isinstance(found, State) and found.position.cluster == self._cluster and found.position.revision > self._revision:
             # The serial number 0 means that the keys are not from a node.
-            self._take(_Reading(found.pairs, found.position.revision, self._cluster, found.confirmed_at, 0, self._revision))
+            self._take(_KeysSnapshot(found.pairs, found.position.revision, self._cluster, found.confirmed_at, 0, self._revision))
 
     async def _read_or_find_cache(self, deadline: float) -> None:
         """Read the keys from a node, and replace the copy with them.
@@ -370,14 +373,14 @@ class Follower:
         """Wait until the copy contains every write that was acknowledged before this call."""
         known_revision, is_current = self._revision, False
         if len(self.content) > _FEW_KEYS_COUNT and self.has_read:
-            cluster, revision = await self._locate(deadline)
+            cluster, revision = await self._fetch_position(deadline)
             self.scope.check()
             is_current = cluster == self._cluster and known_revision <= revision <= self._revision
         if not is_current:
             self._take(await self._read(deadline, scope=self.scope.child(refused_seconds=CLIENT_REFUSED_SECONDS)))
         self._show_all()
 
-    async def _locate(self, deadline: float | None = None) -> Position:
+    async def _fetch_position(self, deadline: float | None = None) -> Position:
         """Ask a node for the current cluster id and revision of the store."""
         until = self.caller.deadline(CACHE_START_SECONDS) if deadline is None else deadline
         page, cluster = await self._page(
@@ -385,7 +388,7 @@ class Follower:
         )
         return Position(cluster, page.revision)
 
-    async def _read(self, deadline: float, revision: int | None = None, scope: Scope | None = None) -> _Reading:
+    async def _read(self, deadline: float, revision: int | None = None, scope: Scope | None = None) -> _KeysSnapshot:
         """Return all keys at a revision, by default the latest one."""
         began = self._driver.seconds(), next(self._serials), self._revision
         while True:
@@ -398,11 +401,11 @@ class Follower:
                     page, page_cluster = await self._page([*limit, ("after", page.next)], deadline, first_revision, scope)
                     pairs.update({self._name(pair.key): pair for pair in page.pairs})
             except Refused as error:
-                if revision is not None or not _is_other_history(error):
+                if revision is not None or not _is_revision_unavailable(error):
                     raise
             else:
                 if page_cluster == cluster:
-                    return _Reading(pairs, first_revision, cluster, *began)
+                    return _KeysSnapshot(pairs, first_revision, cluster, *began)
 
     async def _page(
         self, query: list[Pair], deadline: float, revision: int | None, scope: Scope | None
@@ -434,7 +437,7 @@ class Follower:
         """
         self.scope.add(self.attempted.set)
         self.scope.add(self.cache_tried.set)
-        if not self.followers and self.scope.reason is None:
+        if not self.synchronizers and self.scope.reason is None:
             open_mirrors.add(self.scope, self.display_prefix)
             if self.cache is not None:
                 self._client.last_steps[self.cache] = self._close_with_client
@@ -452,8 +455,8 @@ class Follower:
 
         If this task is cancelled, because the application cancels all tasks or ends its event loop, schedule a new task.
         """
-        self.followers.append(own := object())
-        if self.followers[0] is not own:
+        self.synchronizers.append(own := object())
+        if self.synchronizers[0] is not own:
             return
         try:
             await self._follow_despite_errors()
@@ -461,7 +464,7 @@ class Follower:
             raise
         except BaseException:
             if self.scope.reason is None:
-                self.followers.clear()
+                self.synchronizers.clear()
                 self.start(_RESTART_SECONDS)
             raise
 
@@ -500,7 +503,7 @@ class Follower:
             except Unavailable:
                 pass  # The reason is logged already.
             except (Refused, BadResponse) as error:
-                if isinstance(error, Refused) and _is_other_history(error):
+                if isinstance(error, Refused) and _is_revision_unavailable(error):
                     self.scope.log.write("info", "the mirror of %r reads all keys again: %s", self.display_prefix, error)
                     must_read = True
                     continue
@@ -545,7 +548,7 @@ class Follower:
 
     # --- changing the copy -----------------------------------------------------------------------
 
-    def _take(self, reading: _Reading) -> None:
+    def _take(self, reading: _KeysSnapshot) -> None:
         """Replace the local copy with the keys in `reading`, unless the copy is newer. Raises Closed if the mirror is closed."""
         abandoned = None
         with self._guard:
@@ -632,6 +635,6 @@ def difference(old: Pairs, new: Pairs, revision: int) -> list[Event]:
     return puts + [Event("delete", pair.key, revision, None, pair) for name, pair in old.items() if name not in new]
 
 
-def _is_other_history(error: Refused) -> bool:
+def _is_revision_unavailable(error: Refused) -> bool:
     """Return whether `error` means that the requested revision has been compacted, or never existed in this store."""
     return isinstance(error, Compacted) or error.code == "bad_revision"

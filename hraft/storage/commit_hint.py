@@ -17,7 +17,7 @@ _NOTE = re.compile(rb'(\{"index":(\d{1,19}),"term":(\d{1,19})),"crc":"([0-9a-f]{
 _NOTE_BYTES = 256
 
 
-def write_commit_note(file_system: FileSystem, directory: str, entry_id: EntryId) -> None:
+def write_commit_hint(file_system: FileSystem, directory: str, entry_id: EntryId) -> None:
     """Record `entry_id` in commit.json. If the process is killed meanwhile, either the old or the new file remains."""
     head = b'{"index":%d,"term":%d' % (entry_id.index, entry_id.term)
     temporary = f"{directory}/{_NAME}.writing"
@@ -29,7 +29,7 @@ def write_commit_note(file_system: FileSystem, directory: str, entry_id: EntryId
     file_system.rename(temporary, f"{directory}/{_NAME}")
 
 
-def read_commit_note(file_system: FileSystem, directory: str) -> EntryId:
+def read_commit_hint(file_system: FileSystem, directory: str) -> EntryId:
     """Return the id of the committed entry that commit.json records, or `ORIGIN` if the file is missing or damaged."""
     try:
         file = file_system.open(f"{directory}/{_NAME}")

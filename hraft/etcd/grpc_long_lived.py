@@ -17,7 +17,7 @@ def error_in(response: Response) -> EtcdError | None:
     return EtcdError(int(headers[CODE]), unquote(headers[MESSAGE].decode())) if CODE in headers else None
 
 
-class LastingStream(GrpcStream):
+class LongLivedStream(GrpcStream):
     """A gRPC stream that stays open indefinitely, such as a watch or a lease keep-alive.
 
     `needs_leader` is true if the client has asked that the stream be ended when this node has no leader.
