@@ -596,7 +596,7 @@ class UserFileCache:
         self.logins.replace(users)
         self._set_problem("")
         for name in sorted(filter(self.logins.user_called, removed)):
-            words = "{path}: {user} was removed, but the user of the cluster with this name can log in; see `hraft users list`"
+            words = "{path}: {user} was removed, but a cluster user with this name can still log in; see `hraft users list`"
             _log.warn(words, path=self.path, user=name)
         _log.info("{path}: reloaded the user file, {count} users", path=self.path, count=len(users))
         self._warn(self._stamp, users)

@@ -52,7 +52,7 @@ SUBCOMMANDS: dict[str, dict[str, tuple[str, str, str]]] = {
     },
     "Locks and leases": {
         "lock": ("locking.locks", "lock", "Run a command while holding a lock."),
-        "once": ("locking.once", "once", "Run a command once for each period in the whole cluster."),
+        "once": ("locking.once", "once", "Run a command once per period across the whole cluster."),
         "elect": ("locking.locks", "elect", "Become the leader of an election, or observe it."),
         "lease": ("locking.leases", "lease", "Manage leases, which delete their keys when they expire."),
     },
@@ -61,7 +61,7 @@ SUBCOMMANDS: dict[str, dict[str, tuple[str, str, str]]] = {
         "dev": ("operating.dev", "dev", "Run three nodes on this machine until Ctrl-C."),
         "status": ("operating.cluster", "status", "Show the status of each node."),
         "members": ("operating.cluster", "members", "List, add, remove, replace or promote members."),
-        "transfer": ("operating.cluster", "transfer", "Transfer the leadership to another node."),
+        "transfer": ("operating.cluster", "transfer", "Transfer leadership to another node."),
         "doctor": (
             "operating.doctor.command",
             "doctor",
@@ -323,7 +323,7 @@ Exit codes:
     type=Seconds(min=0, min_open=True),
     default=limits.CLIENT_DEADLINE_SECONDS,
     show_default=True,
-    help="Seconds to retry before giving up.",
+    help="Seconds to keep retrying before the command fails.",
 )
 @click.version_option(__version__, message="hraft %(version)s")
 @click.pass_context

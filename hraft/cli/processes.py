@@ -41,7 +41,7 @@ def _reason_not_runnable(program: str) -> str | None:
     if path is None:
         if os.path.dirname(program) and os.path.isdir(program):
             return "it is a directory"
-        advice = "allow that with chmod +x" if IS_POSIX else "write its interpreter before it"
+        advice = "make it executable with chmod +x" if IS_POSIX else "put the name of its interpreter before it"
         return f"it is not executable; {advice}" if shutil.which(program, os.F_OK) else "program not found"
     line = _first_line(path)
     words = line[2:].split() if line.startswith(b"#!") and IS_POSIX else []

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from hraft.client.routing.scope import Scope
     from hraft.client.wire.messages import Request
 
-MOVED = Closed("a test has begun or ended, and hraft_isolate has taken the client from its node")
+MOVED = Closed("hraft_isolate has disconnected the client from its node, because a test has begun or ended")
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 
 

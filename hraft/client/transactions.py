@@ -95,7 +95,9 @@ class Comparison(Struct, frozen=True):
 
     def __bool__(self) -> NoReturn:
         # Raise an error, because an expression such as `a and b` or `1 < a < 3` would silently drop its first comparison.
-        raise TypeError("the cluster evaluates a comparison, so it has no truth value here; pass several as a list")
+        raise TypeError(
+            "the cluster evaluates a comparison, so it cannot be used as a boolean; pass several comparisons as a list"
+        )
 
 
 class _Side(Generic[_Operand]):
@@ -112,7 +114,7 @@ class _Side(Generic[_Operand]):
                 return Comparison(self._key, self._target, relation, int(operand), self._is_prefix)
             raise TypeError(f"{self._target} is compared to an integer, and not to {operand!r}")
         if not isinstance(operand, str | bytes):
-            raise TypeError(f"value is compared to bytes or text, and not to {operand!r}. Note that {_BYTE_ORDER}")
+            raise TypeError(f"value must be compared to bytes or str, and not to {operand!r}. Note that {_BYTE_ORDER}")
         value = to_bytes(operand)
         if relation in ("<", ">") and _UNPADDED_NUMBER.fullmatch(value):
             warnings.warn(f"{_BYTE_ORDER}, or pad all numbers with zeros to one length", RuntimeWarning, stacklevel=3)

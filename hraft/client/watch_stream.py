@@ -119,7 +119,9 @@ class WatchStream:
         try:
             await self._connect()
         except Compacted as error:
-            self._caller.log.write("warning", "a watch begins with its first step, and not earlier: %s", error.detail)
+            self._caller.log.write(
+                "warning", "a watch skips the changes before its first iteration, because they were compacted: %s", error.detail
+            )
             self.revision = None
 
     async def next_change(self, deadline: float | None = None) -> Change | None:

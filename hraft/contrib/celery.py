@@ -295,11 +295,11 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         try:
             run = msgspec.json.decode(value, type=_LastRun)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            _log.warning("beat: %r begins anew, because its key has a wrong value: %s", entry.name, error)
+            _log.warning("beat: %r restarts its schedule, because its key has an invalid value: %s", entry.name, error)
             return None
         timezone, enable_utc = self._zone()
         if run.timezone not in (None, timezone) or run.enable_utc != enable_utc:
-            _log.warning("beat: %r begins anew, because the time zone has changed", entry.name)
+            _log.warning("beat: %r restarts its schedule, because the time zone has changed", entry.name)
             return None
         return run
 
@@ -380,7 +380,7 @@ def _prefix_of(app: Celery) -> str:
             raise _BadSetting('hraft tells applications apart by their names: write Celery("shop"), or set hraft_beat_prefix')
         prefix = f"celery/{app.main.replace('%', '%25').replace('/', '%2F')}/"
     if not isinstance(prefix, str) or not prefix.isprintable() or not 0 < len(prefix.encode()) <= _PREFIX_BYTES:
-        raise _BadSetting(f"hraft_beat_prefix must be text of 1 to {_PREFIX_BYTES} bytes, and not {prefix!r:.80}")
+        raise _BadSetting(f"hraft_beat_prefix must be a string of 1 to {_PREFIX_BYTES} bytes, and not {prefix!r:.80}")
     return f"{prefix.removesuffix('/')}/"
 
 

@@ -194,7 +194,7 @@ class _Counters(TimestampedSlidingWindow, Generic[C]):
             # libraries switch to their fallback without reporting it.
             if error.code not in self._logged_codes:
                 self._logged_codes.add(error.code)
-                logging.getLogger("hraft").warning("the cluster refuses to count for the rate limits: %s", error)
+                logging.getLogger("hraft").warning("the cluster rejected a request for a rate limit counter: %s", error)
             raise
 
     def _key(self, name: str) -> str:

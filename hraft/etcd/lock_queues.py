@@ -346,4 +346,4 @@ def _cancel_all(tasks: list[Deferred[Any]]) -> Steps[None]:
 def _log_unexpected_failure(failure: Failure) -> None:
     """Log an unexpected failure to delete a lock key. Ignore expected errors; the key then remains until its lease ends."""
     if failure.value is None or error_of(failure.value) is None:
-        _log.failure("a call could not leave the queue of a lock", failure)
+        _log.failure("could not delete the lock key of a failed or cancelled etcd call", failure)

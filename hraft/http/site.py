@@ -192,7 +192,7 @@ class HttpSite(ServerFactory):
         if (now := self.clock.seconds()) - self._warned_at >= _WARNING_INTERVAL_SECONDS:
             self._warned_at = now
             _log.warn(
-                "this node is full with {count} connections, and refuses new clients; give it more open files or memory: "
+                "refusing new clients: the limit of {count} connections is reached; raise the open file limit or add memory: "
                 "docs/operating.md#many-programs",
                 count=self.connections_limit,
             )

@@ -438,7 +438,7 @@ def trust(store: crypto.X509Store, authorities: Sequence[crypto.X509]) -> None:
 def _objections_to_owner(path: str) -> Iterator[str]:
     found = os.stat(path)
     if reason := exposure(permissions_of(found)):
-        yield f"is no secret: {reason}"
+        yield f"has unsafe permissions: {reason}"
     if is_owned_by_other_user(found.st_uid):
         yield f"belongs to another user ({found.st_uid}), who could replace the key; run chown on it"
 

@@ -87,7 +87,7 @@ class EventLog:
         self._recovered_index = 0 if self._is_new else last_index
         if last_index > 1 and not self._is_new:
             _log.info(
-                "{node}: restarted with all entries up to {index}",
+                "{node}: restarted with log entries up to index {index}",
                 node=self._node_id,
                 term=term,
                 index=last_index,
@@ -128,7 +128,7 @@ class EventLog:
         """Warn that the state machine's result for the entry at `index` cannot be encoded, or differs after decoding."""
         _log.warn(
             "{node}: JSON cannot represent the result of entry {index} ({type_name}) exactly. A follower returns such results "
-            "only after it has applied the command, and earlier releases of hraft return them changed. Let `apply` return only "
+            "only after it has applied the command, and earlier releases of hraft return them altered. Make `apply` return only "
             "None, booleans, numbers, strings, lists, and dicts with string keys",
             node=self._node_id,
             index=index,
@@ -152,7 +152,7 @@ class EventLog:
         `has_majority` is whether a majority of the voters was still responding. In that case, the only possible cause is that the
         leader's own disk has stalled.
         """
-        reason = "its disk has not finished a save" if has_majority else "no majority has responded"
+        reason = "its disk has not completed a write" if has_majority else "no majority has responded"
         words = f"this node stepped down in term {term}: {reason} for an election timeout"
         self.history.add(ELECTION, words)
         _log.warn("{node}: {event}", node=self._node_id, event=words, term=term)

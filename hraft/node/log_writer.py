@@ -106,7 +106,7 @@ class LogWriter:
 
     def _failed(self, failure: Failure) -> None:
         if not failure.check(StorageFull):
-            self._environment.halt(f"a save failed: {format_error(failure.value)}")
+            self._environment.halt(f"writing the Raft log to disk failed: {format_error(failure.value)}")
             return
         self._lacks_descriptors = isinstance(failure.value, OutOfDescriptors)
         if self._lacks_descriptors:

@@ -239,7 +239,7 @@ class Applier:
         if snapshot is not self._restore:
             self._load_next()
             return
-        self._environment.halt(f"the received snapshot as of entry {snapshot.index} cannot be read: {failure.value!r}")
+        self._environment.halt(f"cannot read the snapshot received from the leader (index {snapshot.index}): {failure.value!r}")
 
     def _continue_after(self, snapshot: Snapshot) -> None:
         self.applied_id = snapshot.id

@@ -80,7 +80,7 @@ class BoxParser:
             part, at = buffer[at + 2 : end], end
             if key is not None:
                 if key in box:
-                    raise BadMessage(f"the key {key!r} stands twice in a box")
+                    raise BadMessage(f"the key {key!r} occurs twice in a box")
                 if len(box) >= PEER_FRAME_PARTS_COUNT:
                     raise BadMessage(f"a box has more keys than {PEER_FRAME_PARTS_COUNT}")
                 box[key], key = part, None
@@ -258,7 +258,7 @@ def encode_message(message: object) -> bytes:
     command = name.encode()
     data = serialized({b"_command": command, **MESSAGE_CODECS[command].encode(message)})
     if len(data) > PEER_FRAME_BYTES:
-        raise BadMessage(f"{name} takes {len(data)} bytes, and no peer takes more than {PEER_FRAME_BYTES}")
+        raise BadMessage(f"{name} has {len(data)} bytes, but peers accept at most {PEER_FRAME_BYTES}")
     return data
 
 

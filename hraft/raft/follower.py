@@ -51,7 +51,7 @@ def on_append_entries(state: RaftState, leader: str, request: AppendEntries) -> 
     if prev.index < base.index:
         # The request starts in the compacted part of the log. Skip the entries up to `base`: the snapshot already contains them.
         if any(entry.index == base.index and entry.id != base for entry in entries):
-            raise BadMessage(f"{base} is another entry in this log")
+            raise BadMessage(f"the request conflicts with the last compacted entry of this log, {base}")
         entries = tuple(entry for entry in entries if entry.index > base.index)
     _append(state, entries)
     last_sent_index = request.prev_log_index + len(request.entries)
@@ -249,7 +249,7 @@ def on_install_snapshot(state: RaftState, leader: str, request: InstallSnapshot)
     """
     snapshot = request.snapshot
     if snapshot.index <= 0 or not 0 < snapshot.term <= request.term:
-        raise BadMessage(f"no entry can be {snapshot.id}")
+        raise BadMessage(f"the snapshot ends at an invalid index or term: {snapshot.id}")
     _check_configuration(state, snapshot.configuration)
     _follow(state, leader)
     _check_not_contradicted(state, snapshot.id, snapshot.index)

@@ -79,6 +79,6 @@ def check_step(before: StateSummary, after: StateSummary) -> None:
         require(after.last >= before.last, "a leader dropped entries of its own log (Leader Append-Only)")
         for peer, match_index in before.match_indexes.items():
             if peer in after.match_indexes:
-                require(after.match_indexes[peer] >= match_index, f"the match index of {peer} fell (L8)")
+                require(after.match_indexes[peer] >= match_index, f"the match index of {peer} decreased")
     if before.role is Role.LEADER and after.role is not Role.LEADER:
         require(after.role is Role.FOLLOWER, "a leader became a candidate without stepping down")

@@ -140,7 +140,9 @@ class RaftNode:
         if not 0 < message.term <= term + TERMS_AHEAD_COUNT:
             raise BadMessage(f"term {message.term} is implausible after term {term}")
         if state.contradicted_index and not isinstance(message, AppendEntries):
-            raise BadMessage("this node takes no part in elections, because a leader has contradicted its log")
+            raise BadMessage(
+                "this node does not take part in elections, because a leader's committed entries conflict with its log"
+            )
         if isinstance(message, PreVote):
             election.on_pre_vote(state, sender, message)
             return

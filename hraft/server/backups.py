@@ -133,7 +133,7 @@ class ScheduledBackups(Service):
             # Some file systems report a total size of 0. The check is skipped for them.
             if disk.total_bytes and disk.free_bytes - len(part) < self._kept_free_bytes:
                 raise HraftError(
-                    f"backups on the disk of the data must leave {self._kept_free_bytes >> 20} MiB free for "
+                    f"backups on the data disk must leave {self._kept_free_bytes >> 20} MiB free for "
                     "--disk-reserve-mib; delete old backups, or move --backup-dir to another disk"
                 )
             yield part
@@ -152,7 +152,7 @@ class ScheduledBackups(Service):
 
     def _report_overdue(self) -> None:
         self._overdue = None
-        self._report(self._failure or "the last one has not finished yet")
+        self._report(self._failure or "the last backup has not finished yet")
 
     def _failed(self, failure: Failure, directory: str) -> None:
         reason = " ".join(format_error(failure.value).split())

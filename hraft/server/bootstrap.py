@@ -82,7 +82,9 @@ class Bootstrap:
         if self._founder not in (None, ids[0]):
             # This process has already accepted a different node as the founder, and must never switch to a new one. The first
             # founder may have created the cluster, and may just be down at the moment.
-            self.reason = f"{self._founder} was selected to start the cluster before and may already have done so: start it again"
+            self.reason = (
+                f"{self._founder} was selected to start the cluster before and may already have done so: restart that node"
+            )
             return Decision.WAIT
         self._founder, self._sees = ids[0], ids
         if ids[0] != self._me.node_id:

@@ -118,5 +118,5 @@ def tuned(settings: NodeSettings, old: Mapping[str, str]) -> NodeSettings:
 def _number(name: str, text: str) -> int:
     lowest, highest = _NUMBERS[name]
     if not re.fullmatch("[0-9]{1,10}", text) or not lowest <= int(text) <= highest:
-        raise usage.UsageError(f"--{name} {text[:100]}: must be a whole number from {lowest} to {highest}")
+        raise usage.UsageError(f"--{name} {text[:100]}: must be an integer from {lowest} to {highest}")
     return int(text)

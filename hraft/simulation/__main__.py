@@ -155,21 +155,24 @@ def _smaller(failure: WorldResult) -> Iterator[Selection]:
 def parser() -> argparse.ArgumentParser:
     """Return the parser of the command line."""
     options = argparse.ArgumentParser(prog="python -m hraft.simulation", description="Run simulated hraft clusters from seeds.")
-    options.add_argument("--seed", type=int, help="run the world of this seed")
-    options.add_argument("--seeds", type=int, metavar="COUNT", help="run this many worlds")
+    options.add_argument("--seed", type=int, help="run the simulation with this seed")
+    options.add_argument("--seeds", type=int, metavar="COUNT", help="run this many simulations")
     options.add_argument(
         "--first", type=int, default=0, metavar="SEED", help="the first seed of --seeds or --minutes (default 0)"
     )
-    options.add_argument("--minutes", type=float, help="start no new world after this many minutes of real time")
+    options.add_argument("--minutes", type=float, help="start no new simulation after this many minutes of real time")
     options.add_argument("--jobs", type=int, default=1, metavar="COUNT", help="number of parallel processes (default 1)")
     options.add_argument(
-        "--seconds", type=float, default=WORLD_SECONDS, help=f"simulated time of each world (default {WORLD_SECONDS:g})"
+        "--seconds",
+        type=float,
+        default=WORLD_SECONDS,
+        help=f"simulated duration of each run, in seconds (default {WORLD_SECONDS:g})",
     )
     options.add_argument(
-        "--twice", type=int, default=0, metavar="COUNT", help="run the first COUNT worlds twice, and compare their traces"
+        "--twice", type=int, default=0, metavar="COUNT", help="run the first COUNT seeds twice, and compare their traces"
     )
     options.add_argument(
-        "--shrink", action="store_true", help="after a failure, search for a smaller world that fails the same way"
+        "--shrink", action="store_true", help="after a failure, search for a smaller simulation that fails the same way"
     )
     options.add_argument("--nodes", type=int, metavar="COUNT", help="override the number of nodes")
     options.add_argument(
@@ -178,7 +181,7 @@ def parser() -> argparse.ArgumentParser:
         nargs="?",
         const=_REAL_CLIENTS,
         metavar="COUNT",
-        help="run worlds with real clients and the HTTP API; with COUNT, override the number of clients of the other worlds",
+        help="without COUNT, test the real client and the HTTP API; with COUNT, set the number of simulated clients",
     )
     options.add_argument("--faults", metavar="KIND,...", help=f"allow only these faults: none, or some of {', '.join(ALL_KINDS)}")
     return options
@@ -200,7 +203,7 @@ def main(arguments: Sequence[str] | None = None, out: TextIO = sys.stdout) -> in
         out.write(f"unknown fault: {', '.join(sorted(unknown))} (choose from {', '.join(ALL_KINDS)})\n")
         return EXIT_USAGE
     if options.clients is _REAL_CLIENTS and (options.nodes, options.faults, options.seconds) != (None, None, WORLD_SECONDS):
-        out.write("worlds with real clients take no --nodes, --faults or --seconds: use --shrink for a smaller one\n")
+        out.write("--clients without COUNT cannot be combined with --nodes, --faults or --seconds; use --shrink\n")
         return EXIT_USAGE
     if options.seed is not None:
         return _run_one(options, out)
@@ -262,7 +265,7 @@ def _results(options: argparse.Namespace, begin: float) -> Iterator[WorldResult]
 
 
 def _shrink(failure: WorldResult, out: TextIO) -> None:
-    out.write("searching for a smaller world that fails in the same way\n")
+    out.write("searching for a smaller simulation that fails in the same way\n")
 
     def report(result: WorldResult) -> None:
         out.write(_line(result) + "\n")
@@ -288,7 +291,7 @@ def failure_text(result: WorldResult) -> str:
     """Return a failure report: the last events, the rule that was violated, and the command that reproduces the failure."""
     return (
         f"\n{result.last_events}\n\nseed {result.selection.seed} failed: {result.rule}\n{result.detail}\n\n"
-        f"to repeat: {result.selection.command()}\n"
+        f"to reproduce: {result.selection.command()}\n"
     )
 
 
@@ -358,7 +361,7 @@ class Summary:
             f"{self.events_count} events, {self.acknowledged_count} acknowledged writes, {real_seconds:.0f} s",
         ]
         lines += [f"{self.repeated_count} worlds repeated with the same trace"] if self.repeated_count else []
-        lines += [f"missed mark: {name}" for name in self.missed_marks]
+        lines += [f"missed coverage point: {name}" for name in self.missed_marks]
         lines += [f"failed: seed {failure.selection.seed}: {failure.rule}" for failure in self.failures]
         return "\n".join(lines) + "\n"
 

@@ -385,7 +385,7 @@ def wait_for_descriptor(function: Callable[[], T]) -> T:
                 raise
             if not is_logged:
                 is_logged = True
-                _log.warn("waiting to go on with the disk: {reason}", reason=str(OutOfDescriptors(error)))
+                _log.warn("disk access is waiting for a free file descriptor: {reason}", reason=str(OutOfDescriptors(error)))
         time.sleep(DESCRIPTOR_RETRY_SECONDS)
 
 
@@ -460,7 +460,9 @@ class FailStop:
                 self._reason += f": it must be valid up to entry {last_index}. A copy that ends earlier lacks acknowledged writes"
             raise StorageFailed(self._reason) from error
         elif isinstance(error, OSError) and error.errno == errno.EACCES:
-            self._reason = f"{error.filename}: {error.strerror}; give {self._directory} and all its files to the user of the node"
+            self._reason = (
+                f"{error.filename}: {error.strerror}; make the node's user the owner of {self._directory} and its files"
+            )
             raise StorageFailed(self._reason) from error
         elif isinstance(error, OSError):
             if is_full(error):

@@ -2,18 +2,18 @@
 
 Nothing happens in the cluster unless a step causes it.
 
-clients    the simulated clients, whose writes wait for a response
-cluster    the nodes with their disks and messages, and the checks of Raft's guarantees
+clients         the simulated clients, whose writes wait for a response
+cluster         the nodes with their disks and messages, and the checks of Raft's guarantees
 unsafe_cluster  a cluster with one rule of Raft removed, which reports the resulting safety violations
-legend     explanations of the notation, each shown when its notation first appears
-notation   formats messages and logs as text
-page/      renders a recording as one HTML page
-recording  records a run as one frame for each step, with the times of its messages
-rules      the rules of Raft that `--without` can remove
-stage      runs the steps on the real Raft core
-steps      the step parser and the network steps, which `hraft.lab` also uses
-stories/   example scenarios: steps with comments. Indented lines are the expected output, which the tests check
-views      the cluster interface that the steps, the table of nodes and the HTML page use
+legend          explanations of the notation, each shown when its notation first appears
+notation        formats messages and logs as text
+page/           renders a recording as one HTML page
+recording       records a run as one frame for each step, with the times of its messages
+rules           the rules of Raft that `--without` can remove
+stage           runs the steps on the real Raft core
+steps           the step parser and the network steps, which `hraft.lab` also uses
+stories/        example scenarios: steps with comments. Indented lines are the expected output, which the tests check
+views           the cluster interface that the steps, the table of nodes and the HTML page use
 """
 
 from __future__ import annotations

@@ -88,12 +88,12 @@ class Disk:
         if save.entries:
             require(save.entries[0].index == self.last_index + 1, f"a gap: {save.entries[0].index} after {self.last_index}")
             self.entries += save.entries
-        require(save.hard_state.term >= self.hard_state.term, "the term on disk fell")
+        require(save.hard_state.term >= self.hard_state.term, "the term on disk decreased")
         self.hard_state = save.hard_state
 
     def compact(self, first_index: int) -> None:
         """Delete the log entries before `first_index`, but only those that the snapshot covers."""
-        require(self.snapshot is not None, "nothing may go without a snapshot (S2)")
+        require(self.snapshot is not None, "the log cannot be compacted without a snapshot")
         assert self.snapshot is not None
         count = min(first_index - 1 - self.base.index, self.snapshot.index - self.base.index, len(self.entries))
         if count > 0:
@@ -430,9 +430,11 @@ class Cluster:
         index = state.configurations.current_index
         if state.leadership is None or index <= state.commit_index or state.log.term_at(index) != state.term:
             return
-        require(state.commit_index >= state.leadership.noop_index, f"{server.name} changes members before a commit (M2)")
+        require(
+            state.commit_index >= state.leadership.noop_index, f"{server.name} changes members before a commit in its own term"
+        )
         between = state.log.between(state.commit_index + 1, index - 1)
-        require(all(entry.configuration is None for entry in between), f"{server.name} makes two changes at a time (M1)")
+        require(all(entry.configuration is None for entry in between), f"{server.name} makes two membership changes at a time")
 
     def _check_completeness(self, server: Server) -> None:
         state = server.up.state

@@ -56,7 +56,7 @@ class Stage(StepRunner[Cluster]):
             self._replay(self.played)
             if self.without:
                 raise WrongStep(f"without {self.without}, a node fails at this step: {error}; try another step") from error
-            raise WrongStep(f"{error}; either no run of Raft leads to the logs of `voters`, or hraft has a defect") from error
+            raise WrongStep(f"{error}; either Raft can never produce the logs given to `voters`, or hraft has a bug") from error
 
     def _replay(self, steps: list[str]) -> None:
         earlier = Stage(self.without)
@@ -73,7 +73,7 @@ class Stage(StepRunner[Cluster]):
         if state.role is Role.LEADER:
             raise WrongStep(f"{node} leads already")
         if not (election.may_campaign(state) and state.persistence.is_idle(state.hard_state)):
-            raise WrongStep(f"{node} cannot campaign: it is no voter, or waits for its disk")
+            raise WrongStep(f"{node} cannot campaign: it is not a voter, or is waiting for its disk")
         # Start the election as a leadership transfer does. That skips the pre-vote, and voters respond even if they have just
         # received a message from a leader.
         self._ask(node, lambda: election.start_election(state, is_transfer=True))
@@ -164,7 +164,7 @@ class Stage(StepRunner[Cluster]):
         self._describe_node(node)
 
     def empty(self, name: str) -> None:
-        """Start a new node, which is no member yet."""
+        """Start a new node, which is not a member yet."""
         if (server := self.cluster.servers.get(name)) and (server.node or server.disk != Disk()):
             raise WrongStep(f"{name} exists already; choose another name")
         check_names([*{*self.cluster.servers, name}])

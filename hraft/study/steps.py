@@ -88,7 +88,7 @@ def parse_voters(words: Sequence[str]) -> dict[str, list[int]]:
 def _check_logs(logs: list[list[int]]) -> None:
     """Raise WrongStep if Raft could never produce these logs. Each log is given as the list of its entries' terms."""
     if any(terms[0] != 1 or terms != sorted(terms) for terms in logs):
-        raise WrongStep("the terms of a log begin with 1, and never fall")
+        raise WrongStep("the terms of a log must begin with 1, and never decrease")
     for one, other in combinations(logs, 2):
         are_equal = [ours == theirs for ours, theirs in zip(one, other, strict=False)]
         if are_equal != sorted(are_equal, reverse=True):
@@ -158,7 +158,7 @@ class StepRunner(ABC, Generic[ClusterType]):
         except TypeError:
             raise WrongStep(f"write it as: {self._usage(verb)}") from None
         if self.harm and verb not in ("undo", "voters", *_VIEWS):
-            raise WrongStep("the harm is done; `undo` takes a step back, and `voters n1 n2 n3` begins anew")
+            raise WrongStep("the run has ended with a failure; `undo` takes a step back, and `voters n1 n2 n3` starts over")
         self._check_nodes(arguments, may_be_down=verb == "restart")
         self.told, self._flushed_count = [], 0
         self._run(verb, words)

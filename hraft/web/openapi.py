@@ -35,11 +35,11 @@ _HEADERS: Final = {
     b"if-match": ("If-Match", "only if the key has this mod_revision, in quotation marks; * if it exists"),
     b"if-none-match": (
         "If-None-Match",
-        "read: not if the client has this version; write, with *: only if the key does not exist",
+        "on a read: respond with 304 if the key has this ETag; on a write, with *: only if the key does not exist",
     ),
     b"last-event-id": ("Last-Event-ID", "like since, and takes precedence"),
     b"accept": ("Accept", "application/x-ndjson for JSON lines"),
-    b"idempotency-key": ("Idempotency-Key", "client/serial: a repeated write is done only once and returns the first result"),
+    b"idempotency-key": ("Idempotency-Key", "client/serial: a retried write is executed only once and returns the first result"),
 }
 #: HTTP status by error code.
 _STATUS_OF: Final = {

@@ -128,7 +128,7 @@ def _back_up(session: Session, path: str) -> tuple[Snapshot, int]:
     callback=_address,
     help="Raft address of this node for the other nodes.",
 )
-@click.option("--no-users", is_flag=True, help="Remove the users of the cluster, for example from a backup of another one.")
+@click.option("--no-users", is_flag=True, help="Do not restore the users, for example if the backup is from another cluster.")
 @pass_session
 @offline
 def restore(session: Session, file: str, directory: str, node_id: str | None, raddr: str, no_users: bool) -> None:
@@ -151,12 +151,12 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
     if made.users_count:
         print_error(
             f"hraft: the backup has {made.users_count} users, with their tokens, passwords and permissions of that time: "
-            "take away again all access that was taken away since (`hraft users list`), or use --no-users"
+            "revoke again any access that was revoked after the backup (`hraft users list`), or use --no-users"
         )
     old_addresses = made.snapshot.configuration.members.values()
     if node_id is None and _is_local(raddr) and not all(map(_is_local, old_addresses)):
         print_error(
-            f"hraft: the node keeps the name {raddr} for good, although the old members were on other machines; "
+            f"hraft: the node keeps the name {raddr} permanently, although the old members were on other machines; "
             "for a node with --advertise HOST, restore into an empty directory again, with --raddr HOST:12000"
         )
     if session.printing.is_json:

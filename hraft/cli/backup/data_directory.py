@@ -341,7 +341,7 @@ def _out_of_reach(contents: Contents, index: int) -> str:
 
 _TORN = "the last write was interrupted and was probably never acknowledged; the next start removes it"
 _COVERED = "a valid snapshot contains all lost entries, so the next start ignores this; check the disk"
-_SET_ASIDE = "the log contains the entries before it; the next start renames it"
+_SET_ASIDE = "the log still has the entries that this snapshot covers; the next start renames the snapshot file"
 
 
 @dataclass(frozen=True, slots=True)
@@ -457,7 +457,7 @@ def _of_commands(contents: Contents) -> list[Diagnosis]:
     if not is_store:
         return []
     advice = (
-        "if a later version of hraft wrote it, use that version; otherwise it stops every member, and "
+        "if a later version of hraft wrote it, use that version; otherwise this command stops every member, and "
         f"`hraft recover --skip-unsupported {contents.path}` shows what a new cluster without it would contain"
     )
     return [Diagnosis(f"{contents.path}/log contains the unsupported {shown_entry(stopping[0])}", advice, True)]

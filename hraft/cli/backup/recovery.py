@@ -226,7 +226,7 @@ def planned_recovery(
         raise FormatUnknown(
             f"{path}: the log contains {len(state.skipped)} commands that this version does not support, so they would be "
             "lost; use the later version that wrote them. For an application with its own state machine, pass --application. "
-            f"If they are mistakes of a program, pass --skip-unsupported. The first is the {shown_entry(state.skipped[0])}"
+            f"If a faulty program wrote them, pass --skip-unsupported. The first is the {shown_entry(state.skipped[0])}"
         )
     node_id = contents.identity.node_id
     address = raft_address or state.configuration.members.get(node_id)

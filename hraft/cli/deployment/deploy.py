@@ -40,7 +40,7 @@ def deploy() -> None:
 
 
 deploy.add_command(kubernetes)
-_force = click.option("--force", is_flag=True, help="Replace files that differ.")
+_force = click.option("--force", is_flag=True, help="Overwrite existing files that have different contents.")
 
 
 @deploy.command()
@@ -85,7 +85,7 @@ def _program() -> Path:
     for needed in (program, Path(sys.executable), Path(__file__).parents[2]):
         for path in (needed, needed.resolve()):
             if any(path.is_relative_to(hidden) for hidden in _HIDDEN):
-                raise HraftError(f"this installation needs {path}, which the unit hides from the node; {way_out}")
+                raise HraftError(f"this installation needs {path}, which the systemd unit hides from the node; {way_out}")
     if not program.is_file():
         raise HraftError(f"the unit would run {program}, which does not exist; {way_out}")
     return program

@@ -43,14 +43,16 @@ def _matching(pattern: str, advice: str) -> Callable[[click.Context, click.Param
     default="hraft",
     show_default=True,
     # The limit is 52 characters, because Kubernetes appends 11 to the name in a pod label, and a label may have at most 63.
-    callback=_matching(r"[a-z]([a-z0-9-]{0,50}[a-z0-9])?", "up to 52 small letters, digits and inner hyphens, a letter first"),
+    callback=_matching(
+        r"[a-z]([a-z0-9-]{0,50}[a-z0-9])?", "up to 52 lowercase letters, digits and inner hyphens, starting with a letter"
+    ),
     help="Name of the StatefulSet, and of the Service for clients.",
 )
 @click.option(
     "--namespace",
     default="default",
     show_default=True,
-    callback=_matching(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", "up to 63 small letters, digits and inner hyphens"),
+    callback=_matching(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", "up to 63 lowercase letters, digits and inner hyphens"),
     help="Namespace of all objects.",
 )
 # At most 5 replicas are allowed. With more, a split brain is possible: the first three pods could lose their volumes and start a
@@ -61,16 +63,20 @@ def _matching(pattern: str, advice: str) -> Callable[[click.Context, click.Param
     type=click.IntRange(1, 1024 * 1024),
     default=400,
     show_default=True,
-    help="Quota of the store. The memory of the pods follows from it.",
+    help="Storage quota in MiB. The pods' memory is calculated from it.",
 )
 @click.option(
     "--size",
     default="10Gi",
     show_default=True,
-    callback=_matching(r"[1-9][0-9]{0,5}[GT]i?", "a whole number with Gi, Ti, G or T, such as 10Gi"),
+    callback=_matching(r"[1-9][0-9]{0,5}[GT]i?", "an integer with Gi, Ti, G or T, such as 10Gi"),
     help="Size of each volume. Allow ten times the quota.",
 )
-@click.option("--restore", is_flag=True, help="Instead, print the first volume and a pod for `hraft restore`.")
+@click.option(
+    "--restore",
+    is_flag=True,
+    help="Print a manifest for restoring a backup instead: the first node's volume, and a pod for `hraft restore`.",
+)
 @pass_session
 @offline
 def kubernetes(

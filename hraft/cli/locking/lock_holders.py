@@ -53,13 +53,16 @@ def break_lock(session: Session, name: str, is_agreed: bool) -> None:
         if not is_agreed:
             if not sys.stdin.isatty():
                 session.fail(LockTimeout(f"{held}; nothing was changed; repeat the command with --yes"))
-            question = f"{held[0].upper()}{held[1:]}.\nIts program may go on for some seconds. Take the {each['kind']} away?"
+            question = (
+                f"{held[0].upper()}{held[1:]}.\nThe holder's program may keep running for a few seconds. "
+                f"Take the {each['kind']} away?"
+            )
             if not click.confirm(printable(question), err=True):
                 is_declined = True
                 continue
         has_changed |= not session.run(partial(_end, fence=Fence(field_bytes(each, "key"), each["fence"])))
     if has_changed:
-        outcome = "nothing was done" if len(found) == 1 else "the new one still holds it"
+        outcome = "nothing was done" if len(found) == 1 else "the new holder keeps the lock"
         session.fail(LockTimeout(f"the holder of {name!r} has changed in the meantime, and {outcome}"))
     if is_declined:
         sys.exit(NO)

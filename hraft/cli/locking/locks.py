@@ -244,7 +244,7 @@ ttl_option = click.option(
     type=WholeSeconds(min=1),
     default=limits.CLIENT_LEASE_TTL_SECONDS,
     show_default=True,
-    help="Lifetime of the lock in seconds if this program fails.",
+    help="Seconds after which the lock expires if hraft crashes or cannot renew it.",
 )
 wait_option = click.option(
     "--wait", "wait_seconds", type=Seconds(min=0), help="Seconds to wait for the lock; 0 means a single attempt."
@@ -282,12 +282,14 @@ class LockingCommand(click.Command):
     type=click.IntRange(1, limits.LOCK_HOLDERS_COUNT),
     default=1,
     show_default=True,
-    help="Number of holders at a time. All of them must pass the same one.",
+    help="Number of clients that may hold the lock at once. All of them must pass the same limit.",
 )
-@click.option("--description", default="", help="What others see, instead of the name of the program.")
+@click.option("--description", default="", help="Text that other clients see for this holder, instead of the program name.")
 @click.option("--show", "is_shown", is_flag=True, help="Print who holds the lock, or list all locks without NAME.")
-@click.option("--break", "is_broken", is_flag=True, help="Take the lock away from its holders, after a question for each.")
-@click.option("--yes", "is_agreed", is_flag=True, help="Answer the question of --break.")
+@click.option(
+    "--break", "is_broken", is_flag=True, help="Take the lock away from its holders. Asks for confirmation for each holder."
+)
+@click.option("--yes", "is_agreed", is_flag=True, help="With --break, do not ask for confirmation.")
 @pass_session
 def lock(
     session: Session,

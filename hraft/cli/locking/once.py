@@ -48,7 +48,7 @@ def present_period(every: str, now: Callable[[], float] = time.time) -> str:
 @click.argument("job")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @click.option("--every", metavar="INTERVAL", help="Length of the periods in UTC, such as 15m, 1h, 1d or 1w.")
-@click.option("--period", metavar="TEXT", help="The period itself, such as 2027-03 or release-42.")
+@click.option("--period", metavar="TEXT", help="Name of the current period, such as 2027-03 or release-42; instead of --every.")
 @ttl_option
 @click.option("--wait", "wait_seconds", type=Seconds(min=0), help="Seconds to wait while another machine runs the job.")
 @pass_session

@@ -83,11 +83,26 @@ class LoadClient(Protocol):
 
 
 @click.command()
-@click.option("--seconds", type=Seconds(min=0.5, max=3600), default=5.0, show_default=True)
-@click.option("--clients", type=click.IntRange(min=1, max=1000), default=16, show_default=True)
+@click.option("--seconds", type=Seconds(min=0.5, max=3600), default=5.0, show_default=True, help="Duration of the measurement.")
+@click.option(
+    "--clients",
+    type=click.IntRange(min=1, max=1000),
+    default=16,
+    show_default=True,
+    help="Number of connections, each with one request at a time.",
+)
 @click.option("--reads", is_flag=True, help="Measure linearizable reads instead of writes.")
-@click.option("--value-bytes", type=click.IntRange(min=0, max=100_000), default=32, show_default=True)
-@click.option("--keys", "keys_count", type=click.IntRange(min=1, max=limits.DELETE_KEYS_COUNT), default=1_000, show_default=True)
+@click.option(
+    "--value-bytes", type=click.IntRange(min=0, max=100_000), default=32, show_default=True, help="Size of each value in bytes."
+)
+@click.option(
+    "--keys",
+    "keys_count",
+    type=click.IntRange(min=1, max=limits.DELETE_KEYS_COUNT),
+    default=1_000,
+    show_default=True,
+    help="Number of keys to write to. --reads uses a single key.",
+)
 @pass_session
 def bench(session: Session, seconds: float, clients: int, reads: bool, value_bytes: int, keys_count: int) -> None:
     """Measure the throughput and latency of the cluster's leader. Uses only keys with the prefix hraft-bench/."""

@@ -90,7 +90,14 @@ _ASK_DOCTOR = "run `hraft doctor` before you start or stop a node, because the o
 
 @click.command()
 @click.option("--follow", "-f", is_flag=True, help="Repeat until interrupted with Ctrl-C.")
-@click.option("--interval", "interval_seconds", type=Seconds(min=0.1), default=1.0, show_default=True)
+@click.option(
+    "--interval",
+    "interval_seconds",
+    type=Seconds(min=0.1),
+    default=1.0,
+    show_default=True,
+    help="Seconds between updates with --follow.",
+)
 @pass_session
 def status(session: Session, follow: bool, interval_seconds: float) -> None:
     """Show the status that each node reports; exit code 3 if a member is offline or paused, or the cluster has no leader."""
@@ -411,7 +418,9 @@ def _member_row(member: Member) -> tuple[str, ...]:
 @members.command()
 @click.argument("node_id", metavar="ID")
 @click.argument("raft_address", metavar="RAFT_ADDRESS")
-@click.option("--learner", is_flag=True, help="Keep it a read replica until `hraft members promote`.")
+@click.option(
+    "--learner", is_flag=True, help="Add the node as a read replica, which does not vote until `hraft members promote`."
+)
 @pass_session
 def add(session: Session, node_id: str, raft_address: str, learner: bool) -> None:
     """Add a running node and wait until it is a voter. `twist hraft --join` does this automatically."""
@@ -449,7 +458,7 @@ def replace(session: Session, node_id: str) -> None:
     lose its quorum.
     """
     _change(session, node_id, lambda client: client.replace_member(node_id))
-    words = f"{node_id} can join again: start it with --join and an empty data directory, unless it is trying already"
+    words = f"{node_id} can join again: start it with --join and an empty data directory, unless it is already trying to join"
     _done(session, words, {"id": node_id, "replaced": True})
 
 

@@ -25,9 +25,11 @@ _COLUMNS: Final = ("KIND", "NAME", "PER SECOND", "MEAN", "LONGEST")
 
 
 @click.command()
-@click.option("--seconds", type=WholeSeconds(1, 10), default=2, show_default=True, help="Time between two results.")
-@click.option("--count", type=click.IntRange(min=1), help="End after this number of results.  [default: at Ctrl-C]")
-@click.option("--rows", "rows_count", type=click.IntRange(1, 20), default=5, show_default=True, help="Rows of each kind.")
+@click.option("--seconds", type=WholeSeconds(1, 10), default=2, show_default=True, help="Seconds between updates.")
+@click.option("--count", type=click.IntRange(min=1), help="Exit after this many updates.  [default: run until Ctrl-C]")
+@click.option(
+    "--rows", "rows_count", type=click.IntRange(1, 20), default=5, show_default=True, help="Number of rows in each category."
+)
 @pass_session
 def top(session: Session, seconds: int, count: int | None, rows_count: int) -> None:
     """Show which clients, requests and keys keep the nodes busy, and the slowest requests.

@@ -399,7 +399,10 @@ def renew_certificate(session: Session, directory: str, name: str, days: int) ->
     made = renew(directory, name, days)
     _told(session, made)
     if made.expires_at < wanted_at:
-        print_error("hraft: warning: the certificate expires with its authority; change the authority: docs/security.md#the-ca")
+        print_error(
+            "hraft: warning: the certificate expires early, because its authority expires; "
+            "replace the authority: docs/security.md#the-ca"
+        )
 
 
 def _told(session: Session, made: CreatedFiles) -> None:

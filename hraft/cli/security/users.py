@@ -292,7 +292,9 @@ def _id_of_token_in(path: str) -> str:
     # A colon means that the file holds USER:PASSWORD, not a token. Reject it, because the token id would be a fast hash of the
     # password, and would appear in a node's access log.
     if ":" in secret:
-        raise BadUserFile(f"--revoke-file {path} has a password, and no token; change it with `hraft users passwd`")
+        raise BadUserFile(
+            f"--revoke-file {path} contains a password instead of a token; change the password with `hraft users passwd`"
+        )
     return id_of_token(hash_token(secret))
 
 
@@ -384,7 +386,7 @@ def import_users(session: Session, file: str) -> None:
     known = session.run(body)
     different = [name for name, user_hash in known.items() if user_hash != hash_of({name: found[name]})]
     for name in different:
-        print_error(f"hraft: the cluster has another user {name}, who was not changed")
+        print_error(f"hraft: the cluster already has a different user named {name}, which was left unchanged")
     sys.exit(NO if different else 0)
 
 
@@ -457,7 +459,10 @@ def _change_cluster(
 
 def _warn_of_file(name: str, response: dict[str, Any]) -> None:
     if response["is_in_file"]:
-        print_error(f"hraft: the user file of a node has another {name}, who counts there: see `hraft users remove --help`")
+        print_error(
+            f"hraft: a node's user file also has a user {name}, which takes precedence on that node: "
+            "see `hraft users remove --help`"
+        )
 
 
 def _password_field(password: bytes) -> dict[str, str]:

@@ -60,7 +60,7 @@ class Tally:
     def __str__(self) -> str:
         maybe = f", and {self.pending_count} more may have been" if self.pending_count else ""
         done = f"{self.done_count:,} of {self._keys_count:,} keys were {self._participle}{maybe}"
-        return f"{done}; repeat the command to {self._verb} the rest"
+        return f"{done}; run the command again to {self._verb} the rest"
 
 
 @contextmanager
@@ -165,7 +165,7 @@ async def write_in_parts(
     """
     parts = list(batches(puts))
     if len(parts) + len(deletions) > 1:
-        warn("the changes do not fit into one transaction, so programs can see a part of them until the import has ended")
+        warn("the changes do not fit into one transaction, so programs can see a partial import until it has finished")
     changed_count = deleted_count = 0
     with progress(session.printing, "writing", len(puts) + len(deletions)) as advance:
         for batch in parts:

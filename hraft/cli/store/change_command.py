@@ -176,7 +176,7 @@ class ChangeCommand:
             self._process.communicate(value)
             if self._process.returncode and not self._is_stopped:
                 self.exit_code = processes.shell_code(self._process.returncode)
-                print_error(f"hraft: the command has failed{cause} with exit code {self.exit_code}")
+                print_error(f"hraft: the command failed{cause} with exit code {self.exit_code}")
 
     def _begin(self, event: Event | None, value: bytes) -> subprocess.Popen[bytes]:
         """Start the command, with the event in its environment variables.

@@ -24,7 +24,7 @@ def report_checkpoints(keys: Sequence[bytes], outcome: str, way_out: str, warn: 
     if keys:
         more = f" and {len(keys) - _NAMED_COUNT:,} more" if len(keys) > _NAMED_COUNT else ""
         names = ", ".join(map(quoted, keys[:_NAMED_COUNT]))
-        warn(f"keys that look like marks of `once`, Celery beat or rate limits are {outcome}: {names}{more}; {way_out}")
+        warn(f"keys that look like checkpoints of `once`, Celery beat or rate limits are {outcome}: {names}{more}; {way_out}")
 
 
 async def without_stale_checkpoints(client: Client, values: Mapping[bytes, bytes], warn: Warn) -> dict[bytes, bytes]:

@@ -16,7 +16,7 @@ from hraft.client.mirrors.settings.paths import Path, folder_of, value_at
 _LISTED_COUNT: Final = 20
 _IS_FROM_DEFAULT: Final = (
     "it is not in the file, and keeps the value that the default instance of its model has; "
-    "the model's library alone would not use that instance"
+    "loading the file directly would not use that instance"
 )
 WAY_OUT: Final = (
     "write each value in the usual form of its field's annotation, or let the validator treat both inputs alike; "
@@ -78,11 +78,14 @@ class ComparisonReport:
         changed, varying = PathIndex(differing), PathIndex(map(_split, comparison.varying))
         for key, text in documented.items():
             if changed.overlapping(paths[key]):
-                yield key, f"{text}; the program gets another value than from the file"
+                yield key, f"{text}; the program gets a different value than from the file"
             elif has_computed_field or varying.overlapping(paths[key]) or (key in doubts and not self._was_compared(key)):
                 yield key, text
         for cause in comparison.uncompared:
-            text = f"could not compare it with the file, because each instance has another value there; {self._inputs(cause)}"
+            text = (
+                f"could not compare it with the file, because its value changes each time the settings are built; "
+                f"{self._inputs(cause)}"
+            )
             yield self._key(cause.path), text
 
     def _was_compared(self, key: str) -> bool:
@@ -118,7 +121,7 @@ def order_warning(tables: Iterable[str]) -> str:
     names = sorted(set(tables))
     more = f" and {len(names) - _LISTED_COUNT:,} more" if len(names) > _LISTED_COUNT else ""
     return (
-        "these tables lose the order of the file, because their keys come in byte order: "
+        "these tables lose the order of the file, because their keys are read in byte order: "
         f"{', '.join(map(repr, names[:_LISTED_COUNT]))}{more}; if the order matters, declare the field as an OrderedDict"
     )
 

@@ -100,7 +100,7 @@ def url_of(address: str, has_certificates: bool, has_password: bool) -> str:
     except ValueError:
         is_valid = False
     if not is_valid or not parts.hostname or "," in url:
-        raise BadAddress(f"{address!r} is not the address of one etcd, such as https://localhost:2379")
+        raise BadAddress(f"{address!r} is not a single etcd address, such as https://localhost:2379")
     check_not_only_port(parts.netloc)
     if has_password and parts.scheme == "http":
         if has_certificates:
@@ -217,4 +217,4 @@ class Etcd:
             # `strict=False` is needed because etcd sends numbers as JSON strings.
             return msgspec.json.decode(body, type=kind, strict=False)
         except msgspec.DecodeError as error:
-            raise HraftError(f"the response of {self._url} to {call} is not that of etcd: {error}") from error
+            raise HraftError(f"the response of {self._url} to {call} is not a valid etcd response: {error}") from error

@@ -236,7 +236,7 @@ def _with_stored_values(parsed: object, document: Document, keys: Collection[str
 def _changed_inputs(parsed: object, stored: object, path: Path, document: Document) -> Iterator[ChangedInput]:
     if isinstance(parsed, dict) and isinstance(stored, dict):
         if folder_of(path) not in document.models and _is_reordered(parsed, stored):
-            yield ChangedInput(path, "the entries of this table in another order from the store than from the file")
+            yield ChangedInput(path, "the entries of this table in a different order from the store than from the file")
         for name in {**parsed, **stored}:
             yield from _changed_inputs(parsed.get(name, MISSING), stored.get(name, MISSING), (*path, name), document)
     elif isinstance(parsed, list) and isinstance(stored, list) and len(parsed) == len(stored):
@@ -250,7 +250,7 @@ def _changed_inputs(parsed: object, stored: object, path: Path, document: Docume
         )
         yield ChangedInput(path, f"{_type_name(parsed)} from the file, but {from_store} from the store", stored)
     elif not is_same(parsed, stored):
-        yield ChangedInput(path, f"another {_type_name(stored)} from the store than from the file", stored)
+        yield ChangedInput(path, f"a different {_type_name(stored)} from the store than from the file", stored)
 
 
 def _is_reordered(table: Mapping[str, object], stored: Mapping[str, object]) -> bool:

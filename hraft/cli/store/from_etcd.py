@@ -142,9 +142,9 @@ class _Copy:
             if not isinstance(error, Forbidden) and error.code != "upgrade_needed" and error.status != 404:
                 raise
             self._raises_revision = False
-            need = f"raising it to that of etcd ({revision}) needs an admin, and hraft 0.3 on all nodes"
+            need = f"raising the revision to etcd's ({revision}) needs an admin, and hraft 0.3 on all nodes"
             way_out = f"before programs take locks, let an admin send POST /v1/revision?at_least={revision}"
-            print_error(f"hraft: warning: the revision and fencing tokens go back, because {need}; {way_out}")
+            print_error(f"hraft: warning: the revision and fencing tokens will be lower than in etcd, because {need}; {way_out}")
 
     async def _write(self, tally: Tally) -> None:
         """Write the keys in the order in which etcd created them.
@@ -219,9 +219,9 @@ def _login() -> tuple[str, str] | None:
 
 @click.command("import-etcd")
 @click.argument("url", metavar="URL")
-@click.option("--etcd-cacert", envvar="ETCDCTL_CACERT", help="Authorities that have signed the certificate of etcd.")
+@click.option("--etcd-cacert", envvar="ETCDCTL_CACERT", help="Certificate authorities for verifying etcd (PEM file).")
 @click.option("--etcd-cert", envvar="ETCDCTL_CERT", help="Client certificate for etcd.")
-@click.option("--etcd-key", envvar="ETCDCTL_KEY", help="Key of the client certificate.")
+@click.option("--etcd-key", envvar="ETCDCTL_KEY", help="Private key of --etcd-cert.")
 @pass_session
 def import_etcd(session: Session, url: str, etcd_cacert: str | None, etcd_cert: str | None, etcd_key: str | None) -> None:
     """Copy all keys and leases from the etcd at URL, such as http://localhost:2379.

@@ -55,7 +55,10 @@ def hint_at_backup(session: Session, revision: int) -> None:
     The revision is still useful if the import ended early, because the history may then still contain it.
     """
     if not session.printing.is_json:
-        print_error(f"hraft: the import began after revision {revision}; once the history has lost that, an undo needs a backup")
+        print_error(
+            f"hraft: the import began after revision {revision}; "
+            "once that revision has left the history, undoing it needs a backup"
+        )
 
 
 def _common_folder(keys: Collection[bytes]) -> str:

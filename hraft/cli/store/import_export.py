@@ -38,19 +38,19 @@ def _warn(session: Session, text: str) -> None:
 
 @click.command("import")
 @click.argument("file", type=click.File("rb"))
-@click.option("--prefix", default="", help="Put this before each key of the file.")
+@click.option("--prefix", default="", help="Add this prefix to each key of the file.")
 @click.option("--format", "kind", type=click.Choice(list(READERS)), help="Format of the file.  [default: from its name]")
 @click.option(
     "--model",
     "model_name",
     metavar="MODULE:CLASS",
-    help="Write nothing unless all keys that the prefix would have fit this class of settings, such as app.settings:Settings.",
+    help="Write nothing unless the prefix's resulting keys are valid for this settings class, such as app.settings:Settings.",
 )
 @click.option(
     "--prune",
     "is_pruning",
     is_flag=True,
-    help="Delete the other keys with the prefix, except for those that expire and marks of jobs.",
+    help="Delete the other keys with the prefix, except for keys that expire and job checkpoints.",
 )
 @click.option("--dry-run", "is_dry_run", is_flag=True, help="Print the keys that would change, and write nothing.")
 @pass_session
@@ -175,7 +175,7 @@ def _read_file(
 
     def warn_of_file(text: str) -> None:
         if is_pruning and isinstance(text, Incomplete):
-            raise ValueError(f"--prune would delete the keys that it lacks: {text}")
+            raise ValueError(f"--prune would delete the keys that the file lacks: {text}")
         warn(f"{name}: {text}")
 
     try:
@@ -273,7 +273,7 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
         for key in marks:
             del values[key]
         if not values:
-            warn(f"there were no keys to export with the prefix {prefix!r}, so an import with --prune deletes the present ones")
+            warn(f"there were no keys to export with the prefix {prefix!r}, so an import with --prune deletes the current keys")
     if not values:
         hint_at_prefix(session, prefix, "export --prefix")
     found = {key[len(start) :]: value for key, value in values.items()}

@@ -33,7 +33,7 @@ level_option = click.option(
     help="Consistency of the read; stale uses the local data of one node.",
 )
 revision_option = click.option(
-    "--revision", type=click.IntRange(min=0), help="Read the keys as they were at this revision, while the history has it."
+    "--revision", type=click.IntRange(min=0), help="Read the keys as they were at this revision, if it is still in the history."
 )
 
 
@@ -65,7 +65,9 @@ def record(pair: KeyValue, with_value: bool = True) -> dict[str, Any]:
 @level_option
 @click.option("--revision", type=click.IntRange(min=1), help="Print the value that the key had at this revision.")
 @click.option("--raw", is_flag=True, help="Print only the value, without a newline.")
-@click.option("--ttl", is_flag=True, help="Print the seconds until the key expires, or none, instead of the value.")
+@click.option(
+    "--ttl", is_flag=True, help="Print the seconds until the key expires ('none' if it never does) instead of the value."
+)
 @pass_session
 def get(session: Session, key: str, level: Any, revision: int | None, raw: bool, ttl: bool) -> None:
     """Print the value of KEY; exit code 1 if it does not exist."""
@@ -98,9 +100,7 @@ def get(session: Session, key: str, level: Any, revision: int | None, raw: bool,
 @click.argument("value", required=False)
 @click.option("--lease", type=click.IntRange(min=1), help="Attach the key to this lease, which deletes it on expiry.")
 @click.option("--ttl", type=WholeSeconds(min=1), help="Delete the key after this many seconds, unless it is set again.")
-@click.option(
-    "--if-revision", type=click.IntRange(min=1), help="Write only if this is the revision of the last change of the key."
-)
+@click.option("--if-revision", type=click.IntRange(min=1), help="Write only if the key was last changed at this revision.")
 @click.option("--if-absent", is_flag=True, help="Write only if the key does not exist.")
 @pass_session
 def put(
@@ -132,7 +132,7 @@ def put(
 @click.command()
 @click.argument("key")
 @click.option("--by", type=int, default=1, show_default=True, help="The number to add; it can be negative.")
-@click.option("--ttl", type=WholeSeconds(min=1), help="Delete the key after this many seconds, unless it expires already.")
+@click.option("--ttl", type=WholeSeconds(min=1), help="Delete the key after this many seconds, unless it already has an expiry.")
 @pass_session
 def increment(session: Session, key: str, by: int, ttl: int | None) -> None:
     """Add 1 to the number in KEY atomically, and print the sum. A missing key counts as 0."""
@@ -153,7 +153,7 @@ def increment(session: Session, key: str, by: int, ttl: int | None) -> None:
 @click.option(
     "--if-revision",
     type=click.IntRange(min=1),
-    help="Delete only if this is the revision of the last change of the key; requires a single key.",
+    help="Delete only if the key was last changed at this revision; requires a single key.",
 )
 @click.option("--yes", "is_agreed", is_flag=True, help="Confirm an empty --prefix, which deletes every key in the store.")
 @click.option("--in-parts", is_flag=True, help="Delete a --prefix with any number of keys, in order and not atomically.")
@@ -195,7 +195,7 @@ def delete(
 
 @click.command("ls")
 @click.argument("prefix", default="")
-@click.option("--keys-only", "-k", is_flag=True, help="Without values.")
+@click.option("--keys-only", "-k", is_flag=True, help="Print only the keys, without their values.")
 @click.option("--limit", type=click.IntRange(min=1), help="Maximum number of keys.")
 @click.option("--count", "only_count", is_flag=True, help="Print only the number of keys.")
 @level_option

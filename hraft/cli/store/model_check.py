@@ -73,7 +73,7 @@ def load_model(name: str, warn: Warn) -> type[Any]:
         if (unfinished := _unfinished_module(error, module_name, attributes.partition(".")[0])) is None:
             raise ValueError(f"{module_name} cannot be imported: {_import_failure(error)}") from error
         module = unfinished
-        warn(f"the import of {module_name} has failed after it defined {attributes}, which is used: {_import_failure(error)}")
+        warn(f"importing {module_name} failed, but it had defined {attributes}, which is used anyway: {_import_failure(error)}")
     try:
         model: object = reduce(getattr, attributes.split("."), module)
     except AttributeError as error:
@@ -249,7 +249,7 @@ class ModelCheck:
             self._report("InvalidSettings", f"{key!r}: {reason}", keys=[key])
         if findings.errors or wrong or unknown:
             counts = f"{len(findings.errors) + len(wrong)} wrong, {len(unknown)} unknown"
-            raise WrongKeys(f"the keys do not fit {self._reader.model.__name__}: {counts}; nothing was written{way_out}")
+            raise WrongKeys(f"the keys are not valid for {self._reader.model.__name__}: {counts}; nothing was written{way_out}")
         if reordered:
             self._warn(order_warning(reordered))
         if self._has_types and report is None:

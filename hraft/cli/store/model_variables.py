@@ -196,7 +196,7 @@ class Variables:
         for path in self._reader.differences(values, self._expected) if self._expected else ():
             key = "/".join(path)
             if path in self._expected:
-                self._warn(f"{self._lines[key]} is read by the rules for keys; pydantic alone reads another value, or refuses it")
+                self._warn(f"{self._lines[key]} is parsed as a key; pydantic alone would read a different value, or reject it")
             else:
                 line = next(self._lines["/".join(each)] for each in self._expected if each[: len(path) - 1] == path[:-1])
                 self._warn(f"{line} leaves {quoted(key)} as the default instance has it; pydantic alone would reset it")
@@ -300,7 +300,7 @@ class Variables:
                 self._warn(f"{line} keeps ${{...}} as text; pydantic alone would replace it even in single quotes")
             for name, document in rivals:
                 if line.text and value_at(document, path) not in (MISSING, self._expected.get(path)):
-                    self._warn(f"{line} has another value in {name}, and a key has another precedence than a line of a file")
+                    self._warn(f"{line} has a different value in {name}, and keys have a different precedence than .env lines")
 
 
 def _only_path(document: object) -> Path:

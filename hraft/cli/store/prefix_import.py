@@ -85,7 +85,9 @@ class PrefixImport:
             if present.get(key) != (value, None)
         ]
         if leased := [pair.key for pair in pairs if pair.lease is not None and pair.key in self._values]:
-            self._warn(f"keys of the file replace {len(leased):,} with a lease, and do not expire, such as {quoted(leased[0])}")
+            self._warn(
+                f"the file overwrites {len(leased):,} keys with a lease, which will no longer expire, such as {quoted(leased[0])}"
+            )
         others = [pair for pair in pairs if pair.key not in self._values]
         marks = [pair.key for pair in others if pair.lease is None and is_checkpoint(pair.key, pair.value)]
         spared = {*marks, *(pair.key for pair in others if pair.lease is not None)}
@@ -168,5 +170,5 @@ class PrefixImport:
             if not tally.has_changed:
                 raise
             raise PartlyWritten(
-                "the keys were written, but with the changes of another client they do not fit the model"
+                "the keys were written, but together with another client's changes they fail the model's validation"
             ) from error

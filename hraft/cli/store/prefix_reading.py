@@ -31,10 +31,10 @@ async def read_prefix(session: Session, client: Client, prefix: bytes, work: str
                 page = await _next_page(client, prefix, page.next, first.revision)
             except Compacted as error:
                 other = ", or use `hraft backup`" if work == "export" else ""
-                raise HraftError(f"the store has changed too much during the {work}; repeat it{other}") from error
+                raise HraftError(f"the store changed too much during the {work}; run it again{other}") from error
             is_mixed = is_mixed or page.revision != first.revision
     if is_mixed:
-        warn(f"the store has changed during the {work}, and nodes of hraft 0.2 cannot return one revision")
+        warn(f"the store has changed during the {work}, and nodes of hraft 0.2 cannot return all keys at a single revision")
     return found, first.revision
 
 

@@ -37,7 +37,7 @@ async def warn_of_shadowed_keys(client: Client, values: Mapping[bytes, bytes], p
     tables = await _matching(client, existing, lambda key: [Compare(key).value > b"{", Compare(key).value < b"{#"])
     if below := {key: value for key, value in values.items() if not tables.isdisjoint(keys_above(key))}:
         warn(
-            f"keys are below a table that the store has as JSON: {listed(below)}; "
+            f"these keys are below a table that is stored as JSON: {listed(below)}; "
             "they take precedence over its entries, and are text in a field without a type; --model updates the table"
         )
     scalars = await _matching(client, existing - tables, lambda key: [Compare(key).value != b"null", Compare(key).value != b"{}"])

@@ -258,7 +258,7 @@ def _sync(synchronizer: Synchronizer, deadline: float) -> None:
     driver = synchronizer.scope.driver
     driver.shielded(lambda: done.append(run(synchronizer.sync(deadline))), deadline - driver.seconds() + _CONVERSION_SECONDS)
     if not done:
-        raise Unavailable(f"the mirror of {synchronizer.display_prefix!r} has not taken the keys in time")
+        raise Unavailable(f"the mirror of {synchronizer.display_prefix!r} did not finish loading its keys in time")
 
 
 @atexit.register

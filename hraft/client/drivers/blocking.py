@@ -150,7 +150,7 @@ def _start_thread(work: Callable[[], None], name: str | None) -> None:
             work()
 
     if sys.is_finalizing():
-        raise NoThread("the interpreter is ending")
+        raise NoThread("the interpreter is shutting down")
     if are_threads_forbidden.get():
         raise NoThread("uWSGI allows no thread here")
     try:

@@ -65,7 +65,7 @@ _RESTART_SECONDS = 1.0
 #: If a mirror has more keys than this, `sync` first fetches the store's revision, and only reads the keys if the mirror is not up
 #: to date.
 _FEW_KEYS_COUNT = 100
-NOT_BEGUN = "the mirror is empty before it begins: use it within `async with client.mirror(...) as ...:`"
+NOT_BEGUN = "the mirror has not been started: use it within `async with client.mirror(...) as ...:`"
 
 OnChange: TypeAlias = Callable[[Change], object]
 
@@ -320,7 +320,7 @@ class Synchronizer:
         if problem is not None:
             self.scope.log.write("warning", "the mirror of %r ignores the cache %s: %s", prefix, path, problem)
         elif outage is not None:
-            text = "the mirror of %r begins with the cache %s, whose age is %.0f s: %s"
+            text = "the mirror of %r starts from the cache %s, which is %.0f s old: %s"
             self.scope.log.write("warning", text, prefix, path, self.age_seconds, outage)
         return self.pairs is not None
 
@@ -480,7 +480,7 @@ class Synchronizer:
                 if self.scope.reason is not None:
                     return
                 with suppress(*survived):
-                    self.scope.log.write("exception", "the mirror of %r has failed, and begins again", self.display_prefix)
+                    self.scope.log.write("exception", "the mirror of %r failed and will restart", self.display_prefix)
             must_read = True
             await self.scope.pause(MIRROR_REFUSED_SECONDS)
 
@@ -578,7 +578,7 @@ class Synchronizer:
         if abandoned is not None:
             abandoned.close()
         if is_other_cluster:
-            text = "the mirror of %r has found another cluster, and replaces its content by the %d keys of that"
+            text = "the mirror of %r has connected to a different cluster, and replaces its content with that cluster's %d keys"
             self.scope.log.write("warning", text, self.display_prefix, len(reading.pairs))
         elif position.revision < earlier.revision:
             text = (

@@ -111,7 +111,7 @@ class TypedSynchronizer(Synchronizer, Generic[T]):
     def _adopt(self, state: State) -> str | None:
         result = self._instance(state.pairs, [])
         if isinstance(result, InvalidSettings):
-            return f"its keys do not fit the model: {result}"
+            return f"its keys fail validation: {result}"
         self.good = result, replace(state, pairs=state.pairs.copy())
         return None
 
@@ -157,7 +157,7 @@ class TypedSynchronizer(Synchronizer, Generic[T]):
                 self._show_all()
         except survived:
             with suppress(*survived):
-                self.scope.log.write("exception", "the mirror of %r has failed to show a change", self.display_prefix)
+                self.scope.log.write("exception", "the mirror of %r failed to apply a change", self.display_prefix)
 
     def _convert(self) -> tuple[int, list[Event]]:
         """Find the newest valid state among the unconverted states, and make it the new `value`.

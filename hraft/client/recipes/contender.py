@@ -243,7 +243,7 @@ class Contender:
     async def release(self) -> None:
         """Release the lock, unless the caller's own `acquire` was rejected because another task or thread uses this object."""
         if self._has_refused(TaskIdentity.present()):
-            text = "the lock %s is not released, because another task or thread uses its object"
+            text = "the lock %s was not released, because another task or thread is using the same lock object"
             self.calls.scope.log.write("warning", text, self.display_name)
         else:
             await self.give_back()

@@ -184,7 +184,9 @@ class QueueEntry:
             etcd.keys_count = await self._client.count(start=etcd.start, end=etcd.end)
         except Forbidden as error:
             self.etcd = None
-            self._client.scope.log.write("info", "a lock does not wait for clients of etcd: %s", str(error))
+            self._client.scope.log.write(
+                "info", "this lock does not wait for etcd clients, because their keys cannot be read: %s", str(error)
+            )
         return done
 
     async def wait_for_turn(self, fence: Fence) -> None:

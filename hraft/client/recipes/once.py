@@ -150,7 +150,7 @@ class JobHandle:
 
     def __bool__(self) -> NoReturn:
         raise TypeError(
-            "the result of `once` has no truth value: use `with client.once(...) as is_mine:`, and then `if is_mine:`"
+            "the result of `once` cannot be used as a boolean: use `with client.once(...) as is_mine:`, and then `if is_mine:`"
         )
 
 

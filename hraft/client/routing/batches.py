@@ -95,7 +95,7 @@ def read_batch(response: Response, count: int) -> list[Response]:
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise BadResponse(str(error)) from error
     if len(parts) != count:
-        raise BadResponse(f"a batch of {count} requests has got {len(parts)} responses")
+        raise BadResponse(f"a batch of {count} requests returned {len(parts)} responses")
     if (cluster := response.cluster) is not None:
         for part in parts:
             part.headers["x-hraft-cluster"] = cluster

@@ -741,7 +741,9 @@ class _Call:
         return evidence
 
     def _avoid_other_cluster(self, ways: Round, response: Response) -> Verdict:
-        return self._avoid_node(ways, response, f"{TWO_CLUSTERS}: {response.url} does not belong to that of the others")
+        return self._avoid_node(
+            ways, response, f"{TWO_CLUSTERS}: {response.url} is not in the same cluster as the other endpoints"
+        )
 
     def _avoid_node(self, ways: Round, response: Response, reason: str, is_silent: bool = False) -> Verdict:
         """Discard a response, and move on to another node. Return RETRY if the request was not executed, else UNKNOWN."""

@@ -31,7 +31,7 @@ CLIENT_REFUSED_SECONDS = 3.0
 # The reasons for which a scope can end. Only copies of these exceptions are raised, so that the shared instances never hold a
 # traceback.
 CLOSED = Closed("the client was closed")
-FORKED = Closed("this belongs to the parent process: begin it again after the fork")
+FORKED = Closed("this object belongs to the parent process: create it again after the fork")
 RELEASED = Closed("the program has closed or released it")
 ABANDONED = Closed("the program has left its block")
 DROPPED = Closed("the program has no reference to it any more")

@@ -209,7 +209,7 @@ def _check_key(named: bytes, key: bytes | None) -> None:
     """Raise BadResponse if the key that a response has `named` differs from the requested `key`. None skips the check."""
     if named != key and key is not None:
         wanted, found = (each[:80].decode("utf-8", "backslashreplace") for each in (key, named))
-        raise BadResponse(f"the response for the key {wanted!r} is about {found!r}; check the proxies before the nodes")
+        raise BadResponse(f"the response for the key {wanted!r} is about {found!r}; check the proxies in front of the nodes")
 
 
 def check_refusal(error: Refused, key: bytes) -> None:

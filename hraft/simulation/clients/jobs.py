@@ -32,7 +32,7 @@ from hraft.simulation.clients.program import Program
 from hraft.simulation.clients.progress import ChangeConsumer
 from hraft.simulation.machine.trace import Violation
 
-_READ_RULE = "a read shows a state of its time"
+_READ_RULE = "a read returns a state that existed during the call"
 _MIRROR_RULE = "a mirror only shows states that existed, in their order"
 #: The client errors that injected faults can cause. An unexpected error fails the simulation run.
 EXPECTED_ERRORS = (

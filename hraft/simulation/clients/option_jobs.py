@@ -57,7 +57,7 @@ def _contents(pairs: Iterable[KeyValue | None]) -> list[tuple[bytes, bytes]]:
 async def ranges(program: Program, random: Random) -> None:
     """Read and watch ranges of keys, at each consistency level and at a past revision."""
     client, history, truth = program.client, program.world.history, program.world.truth
-    rule = "a part of the data is that of its revision"
+    rule = "a range read matches the state at its revision"
     expect, level, key, position = _expecting(program, rule), random.choice(_LEVELS), COUNTERS + b"0", history.position
     start, end = random.choice(((DATA, VALUES), (COUNTERS + b"1", VALUES + b"1"), (key, VALUES + b"z")))
 
@@ -183,7 +183,7 @@ async def _break_job(program: Program, random: Random) -> None:
     async with run:
         is_lost = await _write_and_break(program, run.fence, _ways_to_write(run), random)
     if is_lost:
-        raise Violation("a job that has lost its lock is told", program.name)
+        raise Violation("a job is notified when it loses its lock", program.name)
 
 
 _Ways = list[Callable[[Put], Awaitable[object]]]
@@ -282,5 +282,5 @@ async def close(program: Program, random: Random) -> None:
             raise Violation("closing ends each wait", f"{program.name} has closed at {closed_at_seconds:.3f}")
         queue = world.history.queue(name + b"/once/")
         if is_calm() and any(record.create_revision != fence.revision for record in queue):
-            raise Violation("a closed client leaves the queue in a calm", f"{program.name} leaves {queue}")
+            raise Violation("a closed client leaves the queue while the cluster is healthy", f"{program.name} leaves {queue}")
     await asyncio.sleep(random.uniform(0, 6))

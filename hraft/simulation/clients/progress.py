@@ -97,14 +97,20 @@ class Progress:
         calm.observe()
         for call in self.calls:
             if calm.plain.longest_seconds(call.began_at_seconds, now) > CALL_SECONDS:
-                self._report_violation("no call outlasts a long calm", f"{call.what} since {call.began_at_seconds:.3f}")
+                self._report_violation(
+                    "a call ends while the cluster is healthy", f"{call.what} since {call.began_at_seconds:.3f}"
+                )
         for since_seconds in self.unmarked_since_seconds:
             if calm.with_room.longest_seconds(since_seconds, now) > CALL_SECONDS:
-                self._report_violation("a finished job is marked in a calm", f"it has ended at {since_seconds:.3f}")
+                self._report_violation(
+                    "a finished job is checkpointed while the cluster is healthy", f"it has ended at {since_seconds:.3f}"
+                )
         for copy in self.lagging():
             lacking = self._world.history.states[copy.position + 1]
             if calm.plain.longest_seconds(lacking.at_seconds, now) > CATCH_UP_SECONDS:
-                self._report_violation("a copy catches up in a calm", f"{copy.what} lacks revision {lacking.revision}")
+                self._report_violation(
+                    "a watch or mirror catches up while the cluster is healthy", f"{copy.what} lacks revision {lacking.revision}"
+                )
         for waiter in self.waiters:
             self._observe_waiter(waiter)
 
@@ -118,7 +124,9 @@ class Progress:
             calm.prompt.longest_seconds(since_seconds, now) > WAKE_UP_SECONDS
             or calm.plain.longest_seconds(since_seconds, now) > CATCH_UP_SECONDS
         ):
-            self._report_violation("a waiter gets a free lock in a calm", f"{waiter.what} is free since {since_seconds:.3f}")
+            self._report_violation(
+                "a waiter gets a free lock while the cluster is healthy", f"{waiter.what} is free since {since_seconds:.3f}"
+            )
 
     def is_prompt_since(self, begin_seconds: float) -> bool:
         """Return whether the cluster has been usable ever since `begin_seconds`, with no fault delaying or refusing requests."""
@@ -147,7 +155,9 @@ class Progress:
         # violation if the cluster was usable during the whole call.
         is_all_calm = is_single and isinstance(error, Unavailable) and calm.plain.is_unbroken_since(began_at_seconds)
         if given_seconds > SHORT_DEADLINE_SECONDS and (is_all_calm or calm_seconds >= CALM_SHARE * given_seconds):
-            self._report_violation("a call succeeds in a calm", f"{what} since {began_at_seconds:.3f}: {error!r}")
+            self._report_violation(
+                "a call succeeds while the cluster is healthy", f"{what} since {began_at_seconds:.3f}: {error!r}"
+            )
 
     def call_ended(self, call: Call) -> None:
         """Check that a finished call, successful or not, has not sent too many requests to overloaded nodes."""
@@ -170,7 +180,7 @@ class Progress:
             return
         # The client has two thirds of the ttl to complete a renewal.
         if self._calm.seconds_since(self._world.clock.now - ttl_seconds) >= ttl_seconds * 2 / 3:
-            self._report_violation("a lease is kept in a calm", f"{what} with a ttl of {ttl_seconds:g} s")
+            self._report_violation("a lease is kept while the cluster is healthy", f"{what} with a ttl of {ttl_seconds:g} s")
 
     def _report_violation(self, rule: str, detail: str) -> None:
         self._world.report(Violation(rule, f"{self._name}: {detail}"))

@@ -225,7 +225,7 @@ def _format(frames: Iterable[traceback.FrameSummary]) -> str:
     for is_library, group in groupby((each for each in frames if not each.filename.startswith(_OWN_FOLDERS)), _is_in_library):
         passage = traceback.format_list(list(group))
         if is_library and len(passage) > 3:
-            passage[1:-1] = [f"  ... {len(passage) - 2} more frames of libraries\n"]
+            passage[1:-1] = [f"  ... {len(passage) - 2} more library frames\n"]
         lines += passage
     return "".join(lines).rstrip()
 

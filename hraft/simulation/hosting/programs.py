@@ -78,7 +78,7 @@ class Programs:
         """Cut a client off from all nodes. Raise `ValueError` if `client` was not created by this object's `client` method."""
         if not isinstance(client, Client) or client not in self._drivers:
             raise ValueError(
-                f"disconnect() needs a result of this cluster's client(), not {client!r}; for nodes, use partition()"
+                f"disconnect() needs a client from this cluster's client(), not {client!r}; for nodes, use partition()"
             )
         self._world.trace.record("%s is disconnected", self._drivers[client].name)
         self.routes.disconnected.add(self._drivers[client].name)
@@ -115,7 +115,10 @@ class Programs:
             limit = (
                 f"{seconds:g} simulated seconds" if loop.steps_count < steps_count else f"{steps_count:.0f} steps of its tasks"
             )
-            detail = f"not within {limit}; if it needs more, raise `seconds` of run(); {world.describe()}{loop.describe_tasks()}"
+            detail = (
+                f"not within {limit}; if it needs more, pass a larger `seconds` to run(); "
+                f"{world.describe()}{loop.describe_tasks()}"
+            )
             # Include the errors of failed tasks, because the program often hangs waiting for a task that has failed.
             errors = loop.take_unseen_errors()
             _log(errors[1:])

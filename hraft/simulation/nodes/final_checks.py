@@ -203,7 +203,7 @@ def _check_history(world: CheckedWorld, workload: Workload) -> None:
             expected, found = model.apply(entry.index, entry.command), world.committed_log.result_at(entry.index)
             changes.update((change.revision, change) for change in model.changes_after(max(revision, model.oldest_revision)))
             if found != expected:
-                raise Violation("a result is that of the log", f"entry {entry.index} returned {found}, not {expected}")
+                raise Violation("a result matches the replayed log", f"entry {entry.index} returned {found}, not {expected}")
             workload.expiring_keys.applied(entry, model)
             # These checks scan the whole store. So the larger the store is, the more commands are skipped between checks.
             if entry.index % (1 + (model.size_bytes + model.history_bytes) // _CHECKED_BYTES) == 0:
@@ -212,7 +212,9 @@ def _check_history(world: CheckedWorld, workload: Workload) -> None:
         for records in reads[entry.index]:
             in_log = {key: model.get(key) for key in records}
             if records != in_log:
-                raise Violation("a read is that of the log", f"a read after entry {entry.index} returned {records}, not {in_log}")
+                raise Violation(
+                    "a read matches the replayed log", f"a read after entry {entry.index} returned {records}, not {in_log}"
+                )
     for change in workload.watcher.changes:
         if change != changes[change.revision]:
             raise Violation("a watch delivers the committed changes", f"{change}, and not {changes[change.revision]}")

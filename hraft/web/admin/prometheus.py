@@ -234,7 +234,7 @@ METRICS: Final = (
     Row(
         "hraft_certificate_expires_timestamp_seconds",
         "gauge",
-        "When the first certificate expires that HTTPS or connections with peers need, including those of authorities",
+        "Earliest expiry time of the certificates used for HTTPS or peer connections, including CA certificates",
         _certificates,
         ("use",),
     ),
@@ -259,7 +259,7 @@ METRICS: Final = (
     # The reactor.
     _reactor("hraft_reactor_longest_stall_seconds", "Longest time that the reactor was blocked", "longest_seconds", "gauge"),
     _reactor("hraft_reactor_stalls_total", "Number of times that the reactor was blocked for 50 ms or more", "stalls_count"),
-    _reactor("hraft_reactor_stalled_seconds_total", "Total time of these stalls", "stalled_seconds"),
+    _reactor("hraft_reactor_stalled_seconds_total", "Total duration of stalls of 50 ms or more", "stalled_seconds"),
     # Raft.
     _gauge("hraft_raft_term", "Current term", lambda s: s.status.term),
     Row("hraft_raft_role", "gauge", "1 for the current role of the node, 0 for the others", _roles, ("role",)),
@@ -343,7 +343,7 @@ METRICS: Final = (
     _store("hraft_store_size_bytes", "Size of keys and values, as the quota counts it", lambda store: store.size_bytes),
     _gauge("hraft_store_quota_bytes", "Size at which the store of this node is full", lambda s: s.counts.quota_bytes),
     _store("hraft_store_revision", "Revision of the store, which each change increments", lambda store: store.revision),
-    _store("hraft_store_leases", "Active leases, with those of keys that have a ttl", lambda store: store.leases_count),
+    _store("hraft_store_leases", "Active leases, including those of keys with a ttl", lambda store: store.leases_count),
     _store("hraft_store_granted_leases", "Leases that count for the limit", lambda store: store.granted_leases_count),
     _store("hraft_store_sessions", "Client sessions, for exactly-once writes", lambda store: store.sessions_count),
     _store("hraft_store_history_events", "Changes kept for watches", lambda store: store.history_events_count),

@@ -19,7 +19,7 @@ from hraft.web.permissions import ADMIN
 from hraft.web.plans import Plan, Write
 from hraft.web.routing import Endpoint
 
-AT_LEAST: Final = Number("at_least", "the lowest revision afterwards", lowest=1, highest=HIGHEST_RAISED_REVISION)
+AT_LEAST: Final = Number("at_least", "the minimum revision after the request", lowest=1, highest=HIGHEST_RAISED_REVISION)
 _RAISE: Final = QueryParameters((AT_LEAST,))
 
 

@@ -219,7 +219,7 @@ class UsersApi:
     @app.route("/v1/user/password", methods=["PUT"])
     @Endpoint(
         READER,
-        "Change the own password",
+        "Change your own password",
         NO_PARAMETERS,
         NewPassword,
         {200: UserChangedDocument},

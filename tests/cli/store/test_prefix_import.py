@@ -117,8 +117,8 @@ def test_every_wrong_and_unknown_key_is_named_without_its_value(node):
     result, _ = node.imports({"page_size": "SECRET", "db": {"hots": "SECRET"}}, *MODEL)
     assert [
         "hraft: 'p/name': it is missing, and has no default",
-        "hraft: 'p/page_size': expected a whole number",
-        "hraft: 'p/db/port': expected a whole number (it is only in the store, and --prune deletes it)",
+        "hraft: 'p/page_size': expected an integer",
+        "hraft: 'p/db/port': expected an integer (it is only in the store, and --prune deletes it)",
         "hraft: 'p/db/hots': the model has no such field; did you mean 'p/db/host'?",
         "hraft: 'p/old': the model has no such field (it is only in the store, and --prune deletes it)",
         "hraft: the keys do not fit Settings: 3 wrong, 2 unknown; nothing was written",
@@ -154,7 +154,7 @@ def test_a_model_can_be_of_the_whole_store(node):
 
 def test_a_doubt_is_one_warning(node):
     result, _ = node.imports({"name": "a", "verify": False}, *MODEL, "--prune")
-    doubt = "it is read as text, because its field allows text; the program gets another value than from the file"
+    doubt = "it is read as text, because its field allows text; the program gets a different value than from the file"
     assert f"hraft: warning: 'p/verify': {doubt}\n" == warnings(result)
     assert 0 == result.exit_code
 
@@ -231,7 +231,9 @@ def test_a_wrong_key_between_the_parts_is_reported(node):
     node.before = {3: lambda: node.set({"p/page_size": "wrong"})}
     result, _ = node.imports({"name": "a", **numbered(130, "limits/")}, *MODEL)
     assert 4 == result.exit_code
-    assert result.stderr.endswith("the keys were written, but with the changes of another client they do not fit the model\n")
+    assert result.stderr.endswith(
+        "the keys were written, but together with another client's changes they fail the model's validation\n"
+    )
 
 
 def test_a_prefix_can_have_more_keys_than_a_transaction_compares(node, monkeypatch):

@@ -351,7 +351,7 @@ class MirrorTests(MirrorCase):
             self.cluster.apply(Set(b"web/page_size", b"hunter2"))
             self.cluster.apply(Set(b"web/dark", b"on"))
             self.done(settings.sync())
-        message = "the mirror of 'web/' keeps its last good value: 'web/page_size': expected a whole number"
+        message = "the mirror of 'web/' keeps its last good value: 'web/page_size': expected an integer"
         self.assertEqual([f"WARNING:hraft:{message}"], caught.output)
         self.assertIs(good, settings.value)
         self.assertEqual((("web/page_size",), 1), (settings.error.keys, len(changes)))

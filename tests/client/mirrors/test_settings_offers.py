@@ -191,7 +191,7 @@ def test_a_constructor_that_fails_at_an_unknown_key_does_not_stop_the_program():
 
     value, warnings = read(Model, {"port": "1", "lock": "a"})
     assert 1 == value.port
-    assert ["ignores 'web/lock', because the model has no field for it, and fails with any such key"] == warnings
+    assert ["ignores 'web/lock', because the model has no field for it, and rejects unknown keys"] == warnings
     assert ("web/port",) == read(Model, {"port": "x", "lock": "a"})[0].keys
 
 

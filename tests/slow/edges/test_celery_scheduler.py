@@ -383,7 +383,7 @@ def test_settings_are_found_in_a_namespace_as_django_has_it():
     ("settings", "words"),
     [
         ({"name": None}, 'write Celery\\("shop"\\), or set hraft_beat_prefix'),
-        ({"hraft_beat_prefix": ""}, "hraft_beat_prefix must be text of 1 to 220 bytes"),
+        ({"hraft_beat_prefix": ""}, "hraft_beat_prefix must be a string of 1 to 220 bytes"),
         ({"hraft_beat_ttl_seconds": "soon"}, "hraft_beat_ttl_seconds must be a number from 1 to 3600, and not 'soon'"),
         ({"hraft_beat_ttl_seconds": 0}, "hraft_beat_ttl_seconds must be"),
     ],

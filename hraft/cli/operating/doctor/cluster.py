@@ -94,7 +94,7 @@ def _leader(there: Sequence[NodeReport]) -> Iterator[Finding]:
     elif len(leaders) > 1:
         told = "; ".join(f"{look.name} reports {look.status['leader']['id'] or 'none'}" for look in there)
         advice = (
-            "repeat in a few seconds, since this is normal during an election; if it persists, some nodes cannot reach the others"
+            "retry in a few seconds, since this is normal during an election; if it persists, some nodes cannot reach the others"
         )
         yield Finding(Level.PROBLEM, "leader", "all", seen=told, advice=advice)
     else:
@@ -106,7 +106,7 @@ def _leader(there: Sequence[NodeReport]) -> Iterator[Finding]:
             "term",
             "all",
             seen=f"terms differ: {told}",
-            advice="repeat in a few seconds; if it persists, a node cannot reach the others",
+            advice="retry in a few seconds; if it persists, a node cannot reach the others",
         )
 
 
@@ -147,7 +147,7 @@ def _progress(there: Sequence[NodeReport]) -> Iterator[Finding]:
             age = "of unknown age" if status["age_ms"] is None else f"{status['age_ms'] / 1000:.0f} s old"
             advice = (
                 "it has no contact with the leader: check that it can reach the Raft addresses of the other members, and "
-                "they its own"
+                "that they can reach its Raft address"
             )
             if look.name in full:
                 advice = _ADVICE_FOR_FULL_DISK
@@ -249,9 +249,9 @@ def _users(there: Sequence[NodeReport]) -> Iterator[Finding]:
     hashes = {look.name: look.status["users_hash"] for look in there if look.status.get("users_hash")}
     if len(set(hashes.values())) > 1:
         told = ", ".join(f"{name} {users_hash}" for name, users_hash in hashes.items())
-        advice = "copy the same user file to all nodes, or removed users keep their access to some: docs/security.md#users"
+        advice = "copy the same user file to all nodes, or removed users can still access some nodes: docs/security.md#users"
         yield Finding(
-            Level.WARNING, "users", "all", seen=f"the users of the nodes differ, by their hashes: {told}", advice=advice
+            Level.WARNING, "users", "all", seen=f"the nodes have different user files, with these hashes: {told}", advice=advice
         )
 
 

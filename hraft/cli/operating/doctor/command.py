@@ -32,7 +32,7 @@ _WORDS = {Level.OK: "ok", Level.WARNING: "warning", Level.PROBLEM: "PROBLEM"}
     "ignored",
     multiple=True,
     metavar="CHECK",
-    help="Accept the warnings and problems of this check, such as encryption; may be repeated.",
+    help="Ignore the warnings and problems of this check, such as encryption; may be repeated.",
 )
 @click.option(
     "--save",

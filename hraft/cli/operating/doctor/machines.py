@@ -144,7 +144,7 @@ def _certificates(look: NodeReport, now: float) -> Iterator[Finding]:
         found = details.get(label, {})  # Nodes up to hraft 0.3 report only the expiry time, without these details.
         if error := found.get("error"):
             seen = f"it cannot use its certificate files for {use}: {error}"
-            advice = "correct the files; until then, the node uses the old certificates, and does not start again"
+            advice = "correct the files; until then, the node uses the old certificates, and would fail to restart"
             yield Finding(Level.PROBLEM, "certificate", look.name, seen=seen, advice=advice)
         first = found.get("expires_first", "its certificate")
         until = f"{datetime.fromtimestamp(expires_at, timezone.utc):%Y-%m-%d %H:%M} UTC"

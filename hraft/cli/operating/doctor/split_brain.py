@@ -301,7 +301,8 @@ def _steps(kept: _Cluster, others: Sequence[_Cluster]) -> Iterator[str]:
         yield f"Stop all nodes of {kept.label} ({_names(kept)}), too. Then run `hraft recover DIR` on each of them."
         yield (
             "On the one with the highest term, and then the highest entry, run `hraft recover DIR NEW`, and start that node "
-            "with NEW and its usual options. Without this, fencing tokens would fall: docs/recovery.md#quorum-lost-with-systemd"
+            "with NEW and its usual options. Without this, fencing tokens would decrease: "
+            "docs/recovery.md#quorum-lost-with-systemd"
         )
         yield f"On all other nodes of both clusters, move the {_KEEP_DIRECTORIES}"
         yield "Start those nodes with empty directories. Their --join must include the HTTP address of the recovered node."

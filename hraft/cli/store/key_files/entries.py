@@ -32,5 +32,5 @@ def text_of(key: str, value: bytes) -> str:
     """
     text = value.decode("utf-8", "replace")
     if text.encode() != value or "\r" in text or "\0" in text:
-        raise ValueError(f"the value of {quoted(key)} is not text, or has line ends of Windows; use --format json")
+        raise ValueError(f"the value of {quoted(key)} is not text, or has Windows line endings; use --format json")
     return text

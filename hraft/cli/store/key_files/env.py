@@ -105,7 +105,7 @@ def write_env(pairs: dict[str, bytes]) -> str:
         text = text_of(key, value)
         if not re.fullmatch(_NAME, key):
             raise ValueError(
-                f"the key {quoted(key)} is not a name of a variable, which has letters, digits and _; "
+                f"the key {quoted(key)} is not a valid variable name (only letters, digits and _); "
                 "pass a longer --prefix, or use --format json"
             )
         if _OF_SHELLS.fullmatch(key):

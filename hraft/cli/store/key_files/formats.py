@@ -102,7 +102,7 @@ def text_of_file(data: bytes, encoding: str | None = None) -> str:
     if encoding is not None:
         with suppress(ValueError, LookupError):
             return data.decode(encoding)
-    raise ValueError("it is not text in UTF-8; save it as that, and a spreadsheet as CSV in UTF-8")
+    raise ValueError("it is not UTF-8 text; save it as UTF-8 (a spreadsheet as CSV in UTF-8)")
 
 
 def has_types(name: str, kind: str | None) -> bool:

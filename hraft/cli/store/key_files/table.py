@@ -112,7 +112,9 @@ def write_csv(pairs: dict[str, bytes]) -> str:
     lines = ["\ufeffkey,value\r\n"]
     for key, value in pairs.items():
         if key != key.strip() or "\r" in key or "\0" in key:
-            raise ValueError(f"the key {quoted(key)} has spaces around it or characters that tables lose; use --format json")
+            raise ValueError(
+                f"the key {quoted(key)} has spaces around it or characters that spreadsheets drop; use --format json"
+            )
         cells = (_guarded(key), _guarded(text_of(key, value)))
         # Quote the cells here, without the csv module. That module quotes only for its own delimiter, but spreadsheets also split
         # at semicolons, tabs and spaces.

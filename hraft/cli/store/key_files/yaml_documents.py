@@ -138,7 +138,9 @@ class _Composer:
         try:
             return self._loader.get_event()
         except (ValueError, OverflowError):  # Only PyYAML's pure-Python scanner raises these, for an invalid escape.
-            _refuse(self._loader.get_mark(), "it is not YAML: an escape is no character; put a backslash in single quotes")
+            _refuse(
+                self._loader.get_mark(), "it is not YAML: invalid escape sequence; put a value with a backslash in single quotes"
+            )
 
     def _line_at(self, mark: Any) -> str:
         return self._lines[mark.line] if mark.line < len(self._lines) else ""
@@ -231,7 +233,7 @@ def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
     if kind in ("int", "float") and _NUMBER.fullmatch(text):
         return msgspec.Raw(text)
     if kind in ("bool", "int", "float"):
-        meaning = "a truth value; write true or false" if kind == "bool" else "a number; write it as in JSON"
+        meaning = "a boolean; write true or false" if kind == "bool" else "a number; write it as in JSON"
         words = f"the value stays text as it is written, but other programs read {meaning}, or put it in quotes"
         doubts[f"line {node.start_mark.line + 1}: {words}"] = None
     if kind == "timestamp" and isinstance(node, yaml.ScalarNode):

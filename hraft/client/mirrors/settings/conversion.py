@@ -14,8 +14,8 @@ from hraft.client.mirrors.settings.paths import Path, differing_paths, folder_of
 from hraft.client.mirrors.settings.undeclared_entries import UndeclaredEntry, by_name
 from hraft.client.mirrors.settings.validation_errors import IS_MISSING, Mismatch, attempt, mismatches
 
-_IS_NEEDED = "it is missing, and a validator has changed the value that the default of its model was given; set this key, too"
-_MAKES_IT_FAIL = "ignores {}, because the model has no field for it, and fails with any such key"
+_IS_NEEDED = "it is missing, and its value in the model's default cannot be reused, because a validator changed it; set this key"
+_MAKES_IT_FAIL = "ignores {}, because the model has no field for it, and rejects unknown keys"
 #: `_TRIALS_COUNT` limits the trial conversions in one search, such as the search for the undeclared keys that the model reads.
 #: `_SUSPECTS_COUNT` limits the undeclared names that are tested one by one after a validation error.
 _TRIALS_COUNT, _SUSPECTS_COUNT = 64, 32

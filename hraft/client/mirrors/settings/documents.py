@@ -49,7 +49,7 @@ _Json = Mapping[str, object]
 
 #: Marks an undeclared key (in the `verdicts` of a `Document`) whose numbers, booleans and null are passed as strings.
 AS_TEXT = "text"
-_IS_NO_TABLE = "ignores {}, because its field takes no table"
+_IS_NO_TABLE = "ignores {}, because its field cannot have nested keys"
 _IS_TABLE = "passes {} to the validator of the field above it, as a table, although that field is not a model or a mapping"
 _REPLACES_TYPE = "reads {} as a string, although the value that it overrides in the JSON of its table has another type"
 _IS_COMPUTED = "ignores {}, because its field has init=False in a dataclass"

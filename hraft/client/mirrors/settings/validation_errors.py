@@ -30,7 +30,7 @@ _DURATION = f"expected a duration, such as {DURATION_EXAMPLES}"
 #: Maps the expected type in a msgspec error to a message for the person who enters the value.
 _EXPECTED = {
     "bool": "expected on or off (or true, false, yes, no, 1, 0)",
-    "int": "expected a whole number",
+    "int": "expected an integer",
     "float": "expected a number",
     "array": 'expected a list in JSON, such as ["a", "b"]',
     "object": 'expected an object in JSON, such as {"a": 1}',

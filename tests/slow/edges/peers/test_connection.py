@@ -28,7 +28,7 @@ class StrangerTests(StrangerCase):
         self.assertEqual((limits.PEER_CONNECTIONS_COUNT, True), (len(accepted.connections), peer.is_open))
         self.assertTrue(self.stranger.is_lost)
         self.assertEqual(1, len([line for line in self.lines if "which is the limit" in line]), self.lines)
-        self.assertEqual(1, len([line for line in self.lines if "its place is needed" in line]), self.lines)
+        self.assertEqual(1, len([line for line in self.lines if "closed to make room for a new connection" in line]), self.lines)
         late, _ = connect_raw_peer(self.network, self.node)
         late.write(hello_bytes(node_id="n3"))
         self.network.flush()

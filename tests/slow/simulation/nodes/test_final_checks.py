@@ -43,13 +43,13 @@ class HistoryTests(TestCase):
     def test_stale_read_is_detected(self) -> None:
         """It lacks the last entry."""
         self.workload.reads.append((2, {b"k": Record(b"1", 1, 1, 1)}))
-        with self.assertRaisesRegex(Violation, "a read is that of the log"):
+        with self.assertRaisesRegex(Violation, "a read matches the replayed log"):
             _check_history(self.world, self.workload)
 
     def test_wrong_result_is_detected(self) -> None:
         """Also if it is the same on all nodes."""
         self.log._applied[2] = (self.log._applied[2][0], Written(7, 1))
-        with self.assertRaisesRegex(Violation, "a result is that of the log"):
+        with self.assertRaisesRegex(Violation, "a result matches the replayed log"):
             _check_history(self.world, self.workload)
 
     def test_wrong_change_of_a_watch_is_detected(self) -> None:
