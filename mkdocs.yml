@@ -71,7 +71,7 @@ nav:
       - Proxies: proxies.md
       - Containers: containers.md
       - Kubernetes: kubernetes.md
-      - Clients of etcd: etcd.md
+      - etcd clients: etcd.md
       - Patroni: patroni.md
   - Reference:
       - Classes and methods: api.md

@@ -330,7 +330,7 @@ Exit codes:
 def main(context: click.Context, /, is_json: bool, **options: Any) -> None:
     """Read and change the data of a hraft cluster, and manage its nodes.
 
-    The options can also follow the command. A DURATION is a number of seconds, or such as 90s, 5m, 1h30m or PT5M.
+    The options can also follow the command. A DURATION is a number of seconds, or a time such as 90s, 5m, 1h30m or PT5M.
 
     \b
     Examples:

@@ -62,11 +62,11 @@ class EtcdWatch(WatchFilter):
         return self.needs_leader
 
     @property
-    def ends_unread(self) -> bool:
+    def ends_if_unread(self) -> bool:
         return False
 
     @property
-    def event_form(self) -> Hashable:
+    def event_cache_key(self) -> Hashable:
         return type(self), self.wants_previous, self.filters
 
     def skip_unchanged(self, store: KeyValueStore, since: int | None) -> int | None:

@@ -51,7 +51,7 @@ class UnsafeCluster(Cluster):
     def _write(self, server: Server, save: Save) -> None:
         server.disk.save(save, server.digests)
 
-    def _know(self, node: RaftNode, save: Save) -> None:
+    def _check_entry_ids(self, node: RaftNode, save: Save) -> None:
         for entry in save.entries:
             previous_term = node.term_at(entry.index - 1)
             known_term, _ = self.known.setdefault(entry.id, (previous_term, entry))

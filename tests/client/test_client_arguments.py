@@ -139,7 +139,7 @@ def test_a_comparison_has_no_truth_value() -> None:
         lambda: 1 < Compare("a").version < 3,
         lambda: not Compare("a").value == "1",  # noqa: SIM201
     ):
-        with pytest.raises(TypeError, match="pass several as a list"):
+        with pytest.raises(TypeError, match="pass several comparisons as a list"):
             misuse()
 
 

@@ -21,7 +21,7 @@ from hraft.etcd.service import number_of
 from hraft.etcd.unsupported_calls import MISSING_CALLS
 from hraft.kv.commands import Compact, Delete, RevokeLease, Set, SetMany, encode_command
 from tests.etcd.services_cases import ELECTION, UNLOCK, LockCase, ServicesTestCase, get
-from tests.support.users_doubles import EVERYBODY, USERS, run_to_completion
+from tests.support.users_doubles import EVERYBODY, USERS, at_once
 from tests.support.web_doubles import FakeApplied, post
 
 EXPIRED = ("2", "mutex: session is expired")
@@ -298,7 +298,7 @@ class ElectionTests(ServicesTestCase):
 
 class UserTests(ServicesTestCase):
     def setUp(self):
-        self.logins = Logins(USERS, run_to_completion, Clock().seconds)
+        self.logins = Logins(USERS, at_once, Clock().seconds)
         super().setUp()
 
     def test_locks(self):

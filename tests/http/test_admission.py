@@ -154,7 +154,7 @@ def test_a_full_node_says_so_once_a_minute():
         for _ in range(100):
             ask(served, READ)
             served.clock.advance(1)
-    assert sum("is full" in event["log_format"] for event in events) == 2
+    assert sum("refusing new clients" in event["log_format"] for event in events) == 2
 
 
 class GrpcGuestTests(GrpcTestCase):

@@ -65,7 +65,7 @@ def test_three_nodes_count_exactly_through_a_killed_leader_a_snapshot_and_a_rest
         node.wait_for_value("count", "101")
         assert "Traceback" not in node.log()
         assert list((node.directory / "snapshots").glob("*.jsonl"))
-        assert node.log_of_process().count("power cut") == (not IS_POSIX)
+        assert node.log_of_process().count("power failure") == (not IS_POSIX)
 
 
 def test_a_node_has_its_directory_and_its_port_for_itself_until_an_orderly_stop(hraft_node, tmp_path):

@@ -111,7 +111,7 @@ class CommandTests(TestCase):
         status, text = self.command("--seeds", "3", "--seconds", "5", "--jobs", "2")
         self.assertEqual(0, status, text)
         self.assertRegex(text, r"3 worlds, none failed, .* simulated hours, .* x real time, \d+ of \d+ marks")
-        self.assertIn("missed mark: ", text)
+        self.assertIn("missed coverage point: ", text)
 
     def test_twice_repeats_the_first_worlds(self) -> None:
         """With --twice, the first worlds are run twice and counted once."""

@@ -160,7 +160,7 @@ class FileTests(TestCase):
         os.chmod(key, 0o644)
         found = load(CertificateFiles(self.made.certificate, key), BOTH, NOW)
         [warning] = found.warnings
-        self.assertIn(f"--key {key} is no secret: other users of this machine can read it", warning)
+        self.assertIn(f"--key {key} has unsafe permissions: other users of this machine can read it", warning)
 
     def test_key_of_another_user_is_a_warning(self) -> None:
         """That user could replace the key. A key that belongs to root or to the node's user causes no warning."""

@@ -48,9 +48,9 @@ class ResumptionTests(TestCase):
         context = ssl.create_default_context(cafile=certificates.ca())
         for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
             context.maximum_version = version
-            first = self.when_handshake_done(context, None)
+            first = self.shaken(context, None)
             self.assertEqual((version.name, False), (str(first.version()).replace(".", "_"), first.session_reused))
-            self.assertFalse(self.when_handshake_done(context, first.session).session_reused)
+            self.assertFalse(self.shaken(context, first.session).session_reused)
 
     def shaken(self, context: ssl.SSLContext, session: ssl.SSLSession | None) -> ssl.SSLObject:
         """Complete a handshake, transfer some data, and return the client's end of the connection."""

@@ -46,7 +46,7 @@ def test_a_leader_says_that_its_disk_has_stalled() -> None:
         leader.writer.hang()
         Outcome(leader.service.propose(set_command("a", "1")))
 
-    expected = "node0: this node stepped down in its term: its disk has not finished a save for an election timeout"
+    expected = "node0: this node stepped down in its term: its disk has not completed a write for an election timeout"
     assert [expected] == warnings_of_a_leader(stall)
 
 

@@ -79,9 +79,11 @@ class SavesTests(SynchronousTestCase):
     def test_a_failure_is_described_in_one_sentence(self) -> None:
         """One sentence that says what failed, once; for what is not hraft's own, its type as well."""
         self.start(StorageFailed("/data/log: fdatasync failed: EIO; the data on disk is unknown"))
-        self.assertEqual(["a save failed: /data/log: fdatasync failed: EIO; the data on disk is unknown"], self.halted)
+        self.assertEqual(
+            ["writing the Raft log to disk failed: /data/log: fdatasync failed: EIO; the data on disk is unknown"], self.halted
+        )
         self.start(RuntimeError("anything else"))
-        self.assertEqual(["a save failed: RuntimeError('anything else')"], self.halted)
+        self.assertEqual(["writing the Raft log to disk failed: RuntimeError('anything else')"], self.halted)
 
     def test_stopped_while_there_is_no_room(self) -> None:
         """A node that waits for room must still be able to stop."""

@@ -251,7 +251,7 @@ class PressureTests(PeersTestCase):
             self.one.transport.send(big_message(500_000))
         self.assertLessEqual(self.held_bytes(), PEER_QUEUE_BYTES + 200_000)
         self.assertGreater(self.held_bytes(), PEER_QUEUE_BYTES - 600_000)
-        self.assertEqual(1, len([line for line in self.lines if "does not take what it is sent" in line]), self.lines)
+        self.assertEqual(1, len([line for line in self.lines if "is full: messages are dropped" in line]), self.lines)
         self.assertLess(self.link.client_wire.held_bytes, 200_000)
 
     @pytest.mark.scenario("O5")

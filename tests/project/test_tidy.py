@@ -104,15 +104,15 @@ def test_public_names_have_docstrings() -> None:
     assert [] == [f"{source.path}: {name}" for source in sources("hraft", "docs") for name in undocumented(source.tree)]
 
 
-def test_scenario_ids_in_the_source_exist():
-    """They stand in parentheses, alone or in a list, as in "(C6)" and "(Section 6.4, R1)"."""
+def test_the_source_has_no_scenario_ids():
+    """Ids such as "(C6)" mean nothing to a reader of the source. Only the tests use them."""
     known = statements()
     named = [
         (source.path, scenario)
         for source in sources("hraft")
         for scenario in re.findall(r"(?:\(|[,;] )([A-Z]\d+)(?=[,;)])", source.text)
     ]
-    assert [] == [f"{path}: {scenario}" for path, scenario in named if scenario not in known]
+    assert [] == [f"{path}: {scenario}" for path, scenario in named if scenario in known]
 
 
 def test_no_machine_paths() -> None:

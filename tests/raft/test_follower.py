@@ -153,7 +153,7 @@ class AppendEntriesTests(TestCase):
         solo = IsolatedRaftNode((command(6, 1),), HardState(1), snapshot, snapshot.id)
         [(_, answer)] = solo.hear("n2", append(1, EntryId(1, 1), command(2, 1), command(3, 1)))
         self.assertEqual((True, 3), (answer.success, answer.match_index))
-        self.assertIn("another entry", str(solo.refuses("n2", append(3, EntryId(1, 4), command(5, 2), command(6, 2)))))
+        self.assertIn("conflicts with", str(solo.refuses("n2", append(3, EntryId(1, 4), command(5, 2), command(6, 2)))))
 
     @pytest.mark.scenario("L15", "L16")
     def test_l15_what_no_leader_says(self) -> None:

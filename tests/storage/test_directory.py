@@ -113,7 +113,7 @@ class DirectoryTests(TestCase):
         """Data of one node are never used under another's id; the message names both."""
         directory = self.opened()
         directory.remember(WHO)
-        with self.assertRaisesRegex(DirectoryUnusable, "node\"0.*cannot become.*'node1'"):
+        with self.assertRaisesRegex(DirectoryUnusable, "node\"0.*cannot be used for.*'node1'"):
             directory.remember(Identity("cluster-a", "node1"))
         directory.close()
         with self.assertRaisesRegex(DirectoryUnusable, "contains the data of node 'node\"0', not of 'node1'"):

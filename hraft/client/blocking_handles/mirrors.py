@@ -142,7 +142,7 @@ class BlockingSlot(SynchronizerSlot[F], ForkAware):
             return synchronizer
         if self.is_polling:
             return self._poll(timeout_seconds)
-        if not synchronizer.synchronizers:
+        if not synchronizer.task_tokens:
             self.start()
         if synchronizer.has_inherited:
             run(synchronizer.attempted.wait(self._inherited_seconds))

@@ -126,7 +126,7 @@ class Synchronizer:
         self._watch: WatchStream | None = None
         #: One token for each background task that has begun to run `_keep_following`. Only the first task follows the changes.
         #: The others exit at once.
-        self.synchronizers: list[object] = []
+        self.task_tokens: list[object] = []
         #: Set when the first background attempt to load the keys has ended, whether it succeeded or was refused.
         self.attempted = self._driver.latch()
         #: The error with which the cluster has refused the mirror's request, if any.
@@ -437,7 +437,7 @@ class Synchronizer:
         """
         self.scope.add(self.attempted.set)
         self.scope.add(self.cache_tried.set)
-        if not self.synchronizers and self.scope.reason is None:
+        if not self.task_tokens and self.scope.reason is None:
             open_mirrors.add(self.scope, self.display_prefix)
             if self.cache is not None:
                 self._client.last_steps[self.cache] = self._close_with_client
@@ -455,8 +455,8 @@ class Synchronizer:
 
         If this task is cancelled, because the application cancels all tasks or ends its event loop, schedule a new task.
         """
-        self.synchronizers.append(own := object())
-        if self.synchronizers[0] is not own:
+        self.task_tokens.append(own := object())
+        if self.task_tokens[0] is not own:
             return
         try:
             await self._follow_despite_errors()
@@ -464,7 +464,7 @@ class Synchronizer:
             raise
         except BaseException:
             if self.scope.reason is None:
-                self.synchronizers.clear()
+                self.task_tokens.clear()
                 self.start(_RESTART_SECONDS)
             raise
 

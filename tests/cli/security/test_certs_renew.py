@@ -94,7 +94,7 @@ def test_an_intermediate_authority_is_added_to_the_certificate(folder):
 def test_an_authority_that_shortens_the_certificate_is_reported(tmp_path):
     make_authority(str(tmp_path), days=5)
     sign_client(str(tmp_path), "ops")
-    assert "expires with its authority" in renew(tmp_path, "ops")
+    assert "because its authority expires" in renew(tmp_path, "ops")
 
 
 @pytest.mark.parametrize(

@@ -104,7 +104,7 @@ class TestCluster:
         site = SharedUsers()
         for words, stdin in ((("add", "reader", "--role", "read"), b"sesame street\n"), (("remove", "reader"), b"")):
             result, _ = ask(SiteClient(site), "users", *words, stdin=stdin)
-            assert "the user file of a node has another reader" in result.stderr
+            assert "user file also has a user reader" in result.stderr
 
     def test_a_forgotten_name(self, file: str) -> None:
         """The path of the user file is not mistaken for the user name."""
@@ -156,7 +156,7 @@ class TestSingleTokens:
         path.touch(0o600)
         path.write_text("bob:hunter22")
         result, _ = token("--revoke-file", str(path))
-        assert "has a password" in result.stderr
+        assert "contains a password" in result.stderr
         assert "hunter22" not in result.stderr
 
     @pytest.mark.parametrize(

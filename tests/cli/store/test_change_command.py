@@ -97,7 +97,7 @@ def test_a_command_that_fails(capfd: pytest.CaptureFixture[str]) -> None:
     client = mirrored(Change(7, (event(b"a", b"3"), event(b"b", b"0"), event(b"c", b""))))
     result, _ = run(client, "watch", "--prefix", "", "--count", "1", "--", "sh", "-c", 'exit "${HRAFT_CHANGE_VALUE:-0}"')
     assert 3 == result.exit_code
-    assert "hraft: the command has failed for a with exit code 3\n" == result.stderr
+    assert "hraft: the command failed for a with exit code 3\n" == result.stderr
     result, _ = run(client, "watch", "a", "--", "no-such-program")
     assert (2, True) == (result.exit_code, "cannot run 'no-such-program': program not found" in result.stderr)
 

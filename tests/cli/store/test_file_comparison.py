@@ -94,7 +94,7 @@ class Computed(BaseModel):
 def test_a_documented_difference_and_its_consequences_are_a_warning(store):
     code, messages = store.imports(Computed, {"verify": False})
     assert (0, 1) == (code, messages.count("warning"))
-    assert "'p/verify': it is read as text, because its field allows text; the program gets another value" in messages
+    assert "'p/verify': it is read as text, because its field allows text; the program gets a different value" in messages
 
 
 def test_a_documented_difference_does_not_excuse_another_one(store):

@@ -181,7 +181,7 @@ def test_interrupted_copy_is_repeated(copy):
 
     node.before = fail
     code, printed = copy(node, FakeEtcd(QUEUE))
-    assert (4, True) == (code, "4 of 10 keys were written; repeat" in printed)
+    assert (4, True) == (code, "4 of 10 keys were written; run" in printed)
     node.before = lambda request: None
     node.site.node.put(Delete(b"q8"))
     assert 0 == copy(node, FakeEtcd(QUEUE))[0]
@@ -220,7 +220,7 @@ def test_revision_that_cannot_be_raised(copy, who, level):
     node = Node(who)
     node.site.node.feature_level = level
     code, printed = copy(node, FakeEtcd(QUEUE))
-    assert (0, True, True) == (code, "fencing tokens go back" in printed, "POST /v1/revision?at_least=" in printed)
+    assert (0, True, True) == (code, "fencing tokens will be lower" in printed, "POST /v1/revision?at_least=" in printed)
     assert list(QUEUE) == node.by_creation()
 
 
@@ -263,7 +263,7 @@ def test_certificates_of_the_cluster_are_not_used_for_etcd(monkeypatch):
         (ResponseLost(INCOMPLETE), "cannot read from etcd at http://old:2379"),
         ({"error": "404 page not found"}, "enable-grpc-gateway"),
         ({"error": "CommonName of client sending a request against gateway will be ignored"}, "without a common name"),
-        ({"hello": 1}, "is not that of etcd"),
+        ({"hello": 1}, "is not a valid etcd response"),
     ],
 )
 def test_errors_name_etcd_and_the_way_out(copy, answer, shown):

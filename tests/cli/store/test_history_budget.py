@@ -4,7 +4,7 @@ import pytest
 
 from hraft.client.errors import Unavailable
 from hraft.limits import StoreLimits
-from tests.cli.store.history_room_cases import WARNING, imports, node_with
+from tests.cli.store.history_budget_cases import WARNING, imports, node_with
 from tests.cli.store.import_doubles import Node, numbered
 
 

@@ -122,7 +122,7 @@ def test_an_export_is_of_one_revision() -> None:
     assert ("3", True) == (json.loads(printed)["0015"], "has changed during the export" in result.stderr)
     node.before = {7: Compacted("too old", "compacted")}
     result, printed = run(node, "export", "--prefix", "p/")
-    assert (5, "", True) == (result.exit_code, printed, "repeat it" in result.stderr)
+    assert (5, "", True) == (result.exit_code, printed, "run it again" in result.stderr)
 
 
 @pytest.mark.parametrize(

@@ -82,7 +82,7 @@ def test_text_stays_text() -> None:
         ("csv", b"a,1\nb,2\n", "the first line must name the columns: key,value"),
         ("csv", b"key,value\na,1\nTotal: 1\n", "line 3 does not have a key and a value"),
         ("csv", b'key,value\na,"1', "line 2: unexpected end of data"),
-        ("csv", "key,value\na,Zoë".encode("latin-1"), "it is not text in UTF-8"),
+        ("csv", "key,value\na,Zoë".encode("latin-1"), "it is not UTF-8 text"),
         (None, b"a: 1", "its name does not show the format; pass --format"),
     ],
 )

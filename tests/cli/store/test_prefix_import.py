@@ -121,7 +121,7 @@ def test_every_wrong_and_unknown_key_is_named_without_its_value(node):
         "hraft: 'p/db/port': expected an integer (it is only in the store, and --prune deletes it)",
         "hraft: 'p/db/hots': the model has no such field; did you mean 'p/db/host'?",
         "hraft: 'p/old': the model has no such field (it is only in the store, and --prune deletes it)",
-        "hraft: the keys do not fit Settings: 3 wrong, 2 unknown; nothing was written",
+        "hraft: the keys are not valid for Settings: 3 wrong, 2 unknown; nothing was written",
     ] == result.stderr.splitlines()
     assert 2 == result.exit_code
     assert revision == node.revision

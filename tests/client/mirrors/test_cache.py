@@ -84,7 +84,7 @@ class StartTests(CacheTestCase):
         self.cluster.clock.advance(100)
         with self.assertLogs("hraft", "WARNING") as caught:
             self.assertEqual({"size": "1"}, texts(self.begun(cache=str(self.path))))
-        self.assertIn(f"begins with the cache {self.path}, whose age is 100 s: no node can be reached", caught.output[-1])
+        self.assertIn(f"starts from the cache {self.path}, which is 100 s old: no node can be reached", caught.output[-1])
 
     def test_silent_nodes_get_a_few_seconds_or_the_deadline(self):
         self.cluster.stopped.update(self.cluster.nodes)
@@ -189,7 +189,7 @@ class StartTests(CacheTestCase):
     def test_keys_that_do_not_fit_the_model_are_ignored(self):
         self.put("wrong")
         self.begun().close()
-        self.assert_ignored("its keys do not fit the model: 'web/size'", model=Settings)
+        self.assert_ignored("its keys fail validation: 'web/size'", model=Settings)
 
     def test_a_file_of_another_prefix_is_ignored(self):
         self.assert_ignored("it has the keys of the prefix 'web/'", "web")

@@ -192,7 +192,7 @@ def test_flask_answers_each_request_while_workers_and_gunicorn_restart_in_an_out
         assert_answers(application)
     with flask() as application:
         assert_answers(application)
-        assert "begins with the cache" in application.log_path.read_text()
+        assert "starts from the cache" in application.log_path.read_text()
         node.start().wait_until_started()
         cluster.write("web/page_size", "40")
         application.wait_for(40, False)

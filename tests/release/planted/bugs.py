@@ -82,8 +82,8 @@ BUGS = (
         "E11b",
         "a pre-vote deletes the vote",
         "raft/election",
-        '    """Answer whether this node would vote for the candidate, without changing any state (E11)."""\n',
-        "    state.hard_state = HardState(state.term)\n",
+        "    is_granted = (\n        request.term > state.term\n",
+        "    state.hard_state = HardState(state.term)\n    is_granted = (\n        request.term > state.term\n",
     ),
     bug(
         "E12",

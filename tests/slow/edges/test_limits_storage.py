@@ -263,7 +263,7 @@ def test_a_refusal_is_logged_once_because_a_fallback_would_hide_it(door, client,
     for _ in range(2):
         with pytest.raises(HraftError):
             door.done(storage.incr("a", 60))
-    assert 1 == caplog.text.count("the cluster refuses to count")
+    assert 1 == caplog.text.count("the cluster rejected a request for a rate limit counter")
 
 
 def test_check_succeeds_with_a_node(door, client):

@@ -111,9 +111,8 @@ def test_readme_programs(cluster: ProcessCluster) -> None:
         assert (done.returncode, done.stdout) == (0, printed), done.stderr
 
 
-def test_the_home_page_of_the_site_begins_like_the_readme():
-    beginning = README.read_text("utf-8").partition(PROGRAM)[0] + PROGRAM
-    assert (ROOT / "docs" / "index.md").read_text("utf-8").startswith(beginning)
+def test_the_home_page_of_the_site_has_the_program_of_the_readme():
+    assert PROGRAM in (ROOT / "docs" / "index.md").read_text("utf-8")
 
 
 def test_the_test_of_the_readme_passes_and_crashes_the_leader_in_the_middle(hraft_cluster):

@@ -123,4 +123,4 @@ class TestCluster:
         run("passwd", file, "ada", stdin="open sesame\n")
         result, _ = ask(SiteClient(site), "users", "import", file)
         assert (1, 200) == (result.exit_code, site.login("ada", "sesame street"))
-        assert "the cluster has another user ada" in result.stderr
+        assert "the cluster already has a different user named ada" in result.stderr

@@ -1,10 +1,10 @@
-"""The slow tests that belong to tests/cli/store/test_history_room.py."""
+"""The slow tests that belong to tests/cli/store/test_history_budget.py."""
 
 import pytest
 
 from hraft.limits import StoreLimits
 from tests.cli.cli_doubles import run
-from tests.cli.store.history_room_cases import WARNING, imports, node_with
+from tests.cli.store.history_budget_cases import WARNING, imports, node_with
 from tests.cli.store.import_doubles import numbered
 
 #: Keys before the import, keys of the file, and options.

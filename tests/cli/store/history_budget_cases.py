@@ -1,4 +1,4 @@
-"""What test_history_room.py shares with its slow tests in tests/slow/edges/cli/store."""
+"""What test_history_budget.py shares with its slow tests in tests/slow/edges/cli/store."""
 
 from hraft.kv.store import KeyValueStore
 from tests.cli.store.import_doubles import Node

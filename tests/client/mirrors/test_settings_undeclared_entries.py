@@ -383,7 +383,7 @@ def test_a_table_is_no_argument_for_a_class_in_a_dataclass():
             self.text = text
 
     value, warnings = read(dataclasses.make_dataclass("Model", [("token", Token, None)]), {"token/note": "a"})
-    assert (None, ["ignores 'web/token/note', because its field takes no table"]) == (value.token, warnings)
+    assert (None, ["ignores 'web/token/note', because its field cannot have nested keys"]) == (value.token, warnings)
 
 
 def test_a_name_in_another_case_is_read_as_the_library_reads_it():
