@@ -94,13 +94,13 @@ async def wide_semaphore(program: Program, random: Random) -> None:
     The final sleep keeps this job from being repeated, because it sends many requests.
     """
 
-    async def mark_active() -> None:
+    async def take_part() -> None:
         await asyncio.sleep(random.uniform(0, 1))
         with tolerating(program):
             await lock(program, random, "wide", _WIDE_LIMIT, (None, None, 5))
 
     await asyncio.sleep(random.choice((0, random.uniform(0, 25))))
-    await asyncio.gather(*(mark_active() for _ in range(_WIDE_TASKS_COUNT)))
+    await asyncio.gather(*(take_part() for _ in range(_WIDE_TASKS_COUNT)))
     await asyncio.sleep(JOBS_SECONDS)
 
 
