@@ -29,7 +29,7 @@ from hraft.client.mirrors.cache_format import Header, UnusableCache
 from hraft.client.results import KeyValue
 from hraft.client.routing.scope import Scope
 
-#: The minimum time between two writes of the cache file.
+#: The minimum time between two background writes of the cache file.
 PAUSE_SECONDS = 1.0
 #: How often the file is rewritten while no key changes, to update the time at which a node last confirmed the keys.
 REFRESH_SECONDS = 30.0
@@ -192,8 +192,10 @@ class Cache:
     def _write(self, state: State) -> bool | str:
         """Write `state` to the file, unless the file may be newer: it has a higher revision, or is from another cluster.
 
-        Return True if the file was left alone for that reason, and False if the file is now up to date. If writing fails, return
-        the reason as a string.
+        A file that `note_present` has marked as obsolete is overwritten even then.
+
+        Return True if the file was left alone because it may be newer, and False if the file is now up to date. If writing fails,
+        return the reason as a string.
         """
         lines, is_refused = cache_format.encode_pairs(state.pairs.values()), False
         position = state.position

@@ -55,9 +55,9 @@ _LAST_WRITE_SECONDS = 10.0
 #: When a watch connects, the mirror normally compares its keys with the store, in case the node was restarted with older data. It
 #: skips the comparison if the watch first connects within this time after the keys were read, because no node restarts so fast.
 _CONTINUED_SECONDS = 0.2
-#: Replaces `_CONTINUED_SECONDS` if none of the client's requests has failed since the keys were read. It is longer because TLS on
-#: a busy machine makes a watch slow to connect. A node restart nearly always makes a request fail. The exceptions are a paused
-#: client, and a proxy that holds the connection open.
+#: Replaces `_CONTINUED_SECONDS` if no request attempt of the client has failed since the keys were read. It is longer because TLS
+#: on a busy machine makes a watch slow to connect. A node restart nearly always makes an attempt fail. The exceptions are a
+#: paused client, and a proxy that holds the connection open.
 _CONTINUED_WITHOUT_FAILURE_SECONDS = 5.0
 #: The delay before a mirror restarts its background task after a cancellation. An event loop that is shutting down cancels all
 #: tasks, and the delay keeps it from getting a new task.
@@ -127,9 +127,10 @@ class Synchronizer:
         #: One token for each background task that has begun to run `_keep_following`. Only the first task follows the changes.
         #: The others exit at once.
         self.task_tokens: list[object] = []
-        #: Set when the first background attempt to load the keys has ended, whether it succeeded or was refused.
+        #: Set when the first attempt to load the keys has ended: they came from a node or the cache file, the cluster refused the
+        #: request, or the mirror was closed.
         self.attempted = self._driver.latch()
-        #: The error with which the cluster has refused the mirror's request, if any.
+        #: The latest `Refused` or `BadResponse` error of the mirror's requests, if any. A later success does not clear it.
         self.refusal: ClientError | None = None
         #: Protects the copy of the keys, which `sync` changes from another thread. While this lock is held, nothing is awaited
         #: and no signal handler runs.
@@ -139,7 +140,7 @@ class Synchronizer:
         )
         #: Set once the mirror has decided whether to start with the keys from its cache file.
         self.cache_tried = self._driver.latch()
-        #: The state that was read from the cache file. It is kept only until `cache_tried` is set.
+        #: The state that was read from the cache file. It is kept only while `_begin_with_cache` runs.
         self._cached: State | None = None
         self._is_cache_missing = self.has_inherited = False
         #: Whether the keys were inherited from a parent process that did not follow changes. The cache file may then be newer

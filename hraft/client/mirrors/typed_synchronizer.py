@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 T = TypeVar("T")
-#: After converting the keys into a model instance, the mirror only collects changes for this fraction of the time that the
+#: After converting the keys into a model instance, the mirror postpones the next conversion by this fraction of the time that the
 #: conversion took. The changes that arrived during the conversion are then converted together, instead of one by one.
 _REST_SHARE = 0.25
 #: If several revisions are converted together and the newest fails validation, at most this many of the earlier ones are tried.
@@ -160,10 +160,10 @@ class TypedSynchronizer(Synchronizer, Generic[T]):
                 self.scope.log.write("exception", "the mirror of %r failed to apply a change", self.display_prefix)
 
     def _convert(self) -> tuple[int, list[Event]]:
-        """Find the newest valid state among the unconverted states, and make it the new `value`.
+        """Search the unconverted states backwards for a valid state, and make it the new `value`.
 
-        Return the revision of that state, and the events for `on_change`. If no valid state is found, `value` stays the same and
-        there are no events.
+        Besides the newest state, at most `LOOK_BACK_COUNT` states are tried. Return the revision of the valid state, and the
+        events for `on_change`. If no valid state is found, `value` stays the same and there are no events.
         """
         steps, self._unconverted, began_at = self._unconverted, [], self._driver.seconds()
         withheld, self._withheld = self._withheld, merged([*self._withheld, *_events_of(steps)])

@@ -6,18 +6,19 @@ A model is the application's settings class: a dataclass, a `msgspec.Struct` or 
 package only builds a document from the keys, which is a nested dict like a parsed TOML or JSON file. Defaults, validators and
 environment variables are left to msgspec or pydantic.
 
-**The model gets every key**, except for the keys of locks, elections and jobs. hraft inspects the fields of the model only to
-convert strings and to write warnings, and never to drop a value.
+**The model gets every key**, except for the keys of locks, elections and jobs. hraft inspects the fields of the model to convert
+strings and to write warnings, and never to drop a value that the model could use. An undeclared key is left out only if the model
+cannot accept it, or if it names an option of `BaseSettings`, such as `_env_file`.
 
 The modules are:
 
 - `reader` is the interface that the rest of hraft uses.
 - `models` reads annotations, and calls msgspec and pydantic.
-- `spellings` parses the value of one key.
+- `value_parser` parses the value of one key.
 - `documents` assembles the values into a document.
-- `offers` adds the keys that match no declared field.
+- `undeclared_entries` adds the keys that match no declared field.
 - `conversion` passes the document to the model.
-- `reasons` explains validation errors.
+- `validation_errors` explains validation errors.
 - `sources` queries the sources of a pydantic `BaseSettings`, such as the environment.
 - `paths` finds values in documents and instances.
 - `coordination_keys` finds the keys of locks, elections and jobs, which are not settings.

@@ -1,4 +1,4 @@
-"""Converts keys into a model instance. An undeclared key is left out only after msgspec or pydantic has rejected it."""
+"""Converts keys into a model instance. This module removes an undeclared key only after validation has rejected it."""
 
 from __future__ import annotations
 
@@ -78,10 +78,10 @@ class Conversion:
     def _convert(self) -> list[Mismatch]:
         """Validate the document, and set `instance` and `wrong`. Undeclared keys that the library rejects as extra are removed.
 
-        Return the errors from validating each chosen union member on its own.
+        Return the errors from validating each union member in `document.members` on its own.
         """
-        # First validate each chosen union member on its own, to remove the keys that it rejects as extra. Within the union, such
-        # a key would make the library choose a different member.
+        # First validate on its own each chosen union member that has undeclared keys, to remove the keys that it rejects as
+        # extra. Within the union, such a key would make pydantic choose a different member.
         judged: set[str] = set()
         of_members: list[Mismatch] = []
         for member in self.document.members:
@@ -154,7 +154,7 @@ class Conversion:
         return differing_paths(self.instance, self._without([])[0])
 
     def _convert_with_text(self) -> None:
-        """Retry with the values of undeclared keys as strings, and keep the result if it is valid.
+        """Retry with the numbers, booleans and nulls of undeclared keys as strings, and keep the result if it is valid.
 
         The types of these values are only guessed. For example, a validator may move the value 5 into a `str` field.
         """
@@ -194,8 +194,8 @@ class Conversion:
     def _try_offers_alone(self, earlier: Collection[str]) -> dict[str, str]:
         """Test the undeclared keys one name at a time, to find out which of them make validation fail.
 
-        Return the new `verdicts` for a `Document`. `earlier` are the keys that already have a verdict. A failing key is handled
-        in one of three ways:
+        Return the new `verdicts` for a `Document`. `earlier` are the keys that already have a verdict. After the first
+        `_SUSPECTS_COUNT` names, the remaining names are tested together. A failing key is handled in one of three ways:
 
         - If it passes as a string, its verdict is AS_TEXT.
         - If it fails in the same way under a made-up name, it is left out. A constructor or a validator may raise for any unknown

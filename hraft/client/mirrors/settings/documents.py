@@ -195,7 +195,7 @@ class Document:
         self.offers: dict[str, UndeclaredEntry] = {}
         #: The entries inside the JSON value of a key that match no declared field.
         self.offers_in_json: list[UndeclaredEntry] = []
-        #: The chosen union members that have received undeclared keys, innermost first.
+        #: The chosen union members that have received undeclared keys and that pydantic validates, innermost first.
         self.members: list[Member] = []
         #: Maps the key of each union field with nested keys to a pair: the union member that was chosen, and the nested keys.
         self.union_choices: dict[str, tuple[Any, Values]] = {}
@@ -247,7 +247,8 @@ class Document:
         """Return the value of one field for the document, or MISSING if no key sets it.
 
         `own` is the value of the field's own key, such as `db`, or None. `below` has the nested keys, such as `db/port`. For a
-        model or a mapping, the nested keys take precedence over `own`.
+        model or a mapping, the nested keys take precedence over `own` if `own` is a JSON object or null. Any other `own` hides
+        the nested keys.
 
         `in_json` is the value for this field in the JSON of a parent key. `own` replaces that value completely, whereas the
         nested keys replace only parts of it.
@@ -519,8 +520,8 @@ class Document:
                 continue
             in_json = MISSING
             if given and not is_filled:
-                # The model's JSON may set this field under an alias. Remove that entry, because the library might prefer it to
-                # the value of the key.
+                # The model's JSON may set this field under another of its names. Remove that entry, because the library might
+                # prefer it to the value of the key.
                 in_json = next((given[each] for each in field.names if each in given), MISSING)
                 for other in field.names:
                     if other != name:
@@ -532,7 +533,7 @@ class Document:
     def _note_hidden_names(self, model: Any, fields: Sequence[Field], folder: str, values: Values, document: _Json) -> None:
         """Record in `hidden` the keys that are ignored because their field is also set under another name.
 
-        If a field has values under several of its aliases, pydantic reads only the first alias that it finds.
+        If a field has values under several of its names, pydantic reads only the first name that it finds.
         """
         read, hidden = set[str](), dict[str, str]()
         for field in fields:
@@ -550,7 +551,10 @@ class Document:
     def _offer(
         self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object], has_alias_table: bool
     ) -> set[str]:
-        """Add the keys in `folder` that match no declared field to `document`. Return the names of the added entries."""
+        """Add the keys in `folder` that match no declared field to `document`. Return the names of the added entries.
+
+        Options of `BaseSettings`, and keys that the model is known to reject, are left out.
+        """
         declared, starts = self._knowledge.names(model)
         # Extra values (`extra="allow"`) are passed as strings, unless the model fills a field from a key with a different name.
         # An `AliasPath` is detected here. A validator that does so is detected by `Conversion`, which then retries.

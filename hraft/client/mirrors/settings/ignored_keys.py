@@ -40,7 +40,7 @@ class IgnoredKeys:
         self._prefix = prefix
         self._reported: set[str] = set()
         self._remarks: Mapping[str, str] = {}
-        #: The keys that match no declared field, but that a validator was found to read.
+        #: The keys that match no declared field, but that the model was found to read, for example in a validator.
         self._read: set[str] = set()
         #: The names of all keys at the time when `_read` was last checked.
         self._checked_names: Collection[str] = ()

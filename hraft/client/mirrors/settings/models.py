@@ -230,7 +230,7 @@ def alias_tables(model: Any) -> tuple[Field, ...]:
     field `timeout: timedelta`. So the key `db/timeout` is parsed by its declared type, as in a nested model.
 
     A field is skipped if a validator gets its raw input, because the validator may accept types other than the annotation. The
-    keys of such a field are treated as undeclared (see `offers`).
+    keys of such a field are treated as undeclared (see `UndeclaredEntry`).
     """
     declared = {name for field in fields_of(model) for name in field.names}
     tables: dict[str, list[tuple[AliasPath, Any]]] = {}
@@ -425,8 +425,8 @@ def _construct(kind: Any, given: Any) -> object:
 def as_pydantic(model: Any) -> Any:
     """Return a class that makes `convert` validate `model` with pydantic, or None if that is not possible.
 
-    This is for a dataclass that is nested in a pydantic model. pydantic validates it there, but `convert` would use msgspec for
-    the dataclass alone.
+    This is needed for a dataclass or a TypedDict that is nested in a pydantic model. pydantic validates such a class there, but
+    `convert` would use msgspec for the class alone.
     """
     if is_pydantic(model):
         return model

@@ -136,8 +136,8 @@ def _with_roles(model: Any, customise: Callable[..., tuple[Any, ...]], given: Ma
     known = {id(given[name]): role for name, role in _GIVEN_ROLES.items()}
     twins = sources
     if any(id(source) not in known for source in sources):
-        # To classify the custom sources, create all sources a second time, with the marker `_PROBE` in the constructor arguments
-        # and in the environment. `_tried_role` then checks which of the copies (`twins`) have picked up the marker.
+        # To classify the custom sources, call `customise` a second time, with the marker `_PROBE` in a new `init_settings` and in
+        # the environment. `_tried_role` then checks which of the resulting sources (`twins`) have picked up the marker.
         variable = (model.model_config.get("env_prefix") or "") + _PROBE
         arguments = {**dict.fromkeys(model.model_fields, _PROBE), **given["init_settings"].init_kwargs, _PROBE: _PROBE}
         os.environ[variable] = _PROBE

@@ -65,7 +65,11 @@ class ValueParser:
         return kind in (int, float, bool, Decimal, date, datetime, time, timedelta, *self.containers, *self.lists)
 
     def read(self, value: bytes) -> object:
-        """Parse the stored value of a key. JSON lists and objects are decoded, and the floats in them become `JsonFloat`."""
+        """Parse the stored value of a key.
+
+        JSON lists and objects are decoded, and the floats in them become `JsonFloat`. JSON is not decoded for `bytes`, `Any` or a
+        regular expression, or if the annotation allows `str` but no such list or object.
+        """
         try:
             text = value.decode()
         except UnicodeDecodeError:
