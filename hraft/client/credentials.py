@@ -24,7 +24,7 @@ _DESCRIPTORS = ("/dev/stdin", "/dev/fd/", "/proc/")
 class Credentials(Struct, frozen=True, dict=True):
     """The credentials of one user. The secret does not appear in `repr`.
 
-    If the credentials were read from a file, the client rereads the file when a node rejects them.
+    If the credentials were read from a regular file, the client rereads the file when a node rejects them.
     """
 
     # The path of the credentials file is stored in `__dict__`, and not in a field, so that it does not affect equality:
@@ -134,11 +134,12 @@ class Credentials(Struct, frozen=True, dict=True):
 def read_credentials(path: str, option: str = "the file with the credentials") -> Credentials:
     """Read credentials from a file whose first line is `user:password` or a token.
 
-    A client rereads the file when a node rejects the credentials.
+    If it is a regular file, a client rereads it when a node rejects the credentials.
 
     `option` is what error messages call the file, for example the name of your command-line option for `path`.
 
-    Raises BadUserFile if the file is unreadable or invalid, or if other users have permission to read it.
+    Raises BadUserFile if the file is unreadable or invalid, or if other users may read or write it. Read access for the file's
+    group is allowed.
     """
     line = read_secret(path, option)
     if is_in_quotes(line):

@@ -36,7 +36,8 @@ class IsolationTarget(NamedTuple):
     """The node to which the pytest plugin redirects clients.
 
     `url` returns the node's URL, and starts the node first if necessary. `directory` is a temporary directory for the cache files
-    of mirrors. `is_test` is True for the node of a single test, and False for the node that is used outside of tests.
+    of mirrors. `is_test` is True for the node of a single test, and False for the spare node, which is used whenever no test with
+    the fixture `hraft_node` is running.
     """
 
     url: Callable[[], str]
@@ -109,8 +110,8 @@ def add(movable: Movable) -> None:
     # The weakref callback is a built-in method. In a callback written in Python, a signal handler could raise an exception, which
     # would be swallowed.
     _listed[ref(movable, _listed.pop)] = None
-    # The object belongs to the application if it is created outside of a test, or during an import. Imports can happen inside a
-    # test: Django imports the views during the first test that makes a request.
+    # Under test isolation, the object belongs to the application if it is created outside of a test with `hraft_node`, or during
+    # an import. Imports can happen inside a test: Django imports the views during the first test that makes a request.
     if place is not None and (not place.is_test or any(name.startswith("<frozen importlib") for name in _calling_files())):
         _lasting[id(movable)] = movable
 
@@ -125,7 +126,7 @@ def is_lasting(movable: Movable) -> bool:
 
 @contextmanager
 def moved_to(new: IsolationTarget) -> Iterator[None]:
-    """Redirect all registered clients and mirrors to the node `new` for the duration of the block.
+    """Redirect the registered clients and mirrors that are open to the node `new` for the duration of the block.
 
     Afterwards they return to the previous test node, or are closed if there was none.
     """

@@ -68,7 +68,7 @@ def _suspect_tables(parsed: dict[str, Any], candidate: Candidate) -> set[Path]:
     """Return the paths of the mappings that storing as JSON might fix.
 
     These are each `OrderedDict` that loses its order, and the innermost mapping around each input that may have caused a wrong
-    value.
+    value. The search for the innermost mapping skips mappings that stand for a nested model.
     """
     tables = set(candidate.unordered)
     models = candidate.findings.conversion.document.models

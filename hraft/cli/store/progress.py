@@ -17,7 +17,10 @@ _LEAST_KEYS_COUNT: Final = 1000
 
 @contextmanager
 def progress(printing: Printing, label: str, keys_count: int) -> Iterator[Callable[[int], None]]:
-    """Show a progress bar if stderr is a terminal. Yield a function that advances the bar by a number of finished keys."""
+    """Yield a function that advances a progress bar by a number of finished keys.
+
+    The bar is shown only if stderr is a terminal, the output is not JSON, and there are at least `_LEAST_KEYS_COUNT` keys.
+    """
     is_hidden = printing.is_json or keys_count < _LEAST_KEYS_COUNT or not sys.stderr.isatty()
     with click.progressbar(length=keys_count, label=label, show_pos=True, width=20, file=sys.stderr, hidden=is_hidden) as bar:
         yield bar.update

@@ -79,9 +79,10 @@ async def _read(client: Client, prefix: bytes, level: str) -> list[Group]:
 
 
 def _without_overlap(groups: list[Group]) -> list[Group]:
-    """Merge each group into a preceding group whose name is a prefix of its name. `groups` must be sorted by name.
+    """Merge each group into a preceding group of several keys whose name is a prefix of its name.
 
-    Each row then counts all keys that `hraft del --prefix` would delete for the row's name.
+    `groups` must be sorted by name. Each row with several keys then counts all keys that `hraft del --prefix` would delete for
+    the row's name. A group with one key stands for that key alone, so nothing is merged into it.
     """
     joined: list[Group] = []
     for group in groups:

@@ -50,7 +50,7 @@ def living_objects() -> list[ForkAware]:
 def check_process() -> None:
     """If the process has forked, update all registered objects for use in the child.
 
-    Every client call runs this check, because uWSGI forks without running Python's fork hooks.
+    Besides being a fork hook, this runs at the start of blocking calls, because uWSGI forks without running Python's fork hooks.
     """
     global _process_id
     if _process_id != os.getpid():

@@ -84,7 +84,8 @@ def check_no_event_loop() -> None:
 def blocked_loop() -> str:
     """Return the part of an error message that names this thread's event loop and what to use instead of blocking it.
 
-    Return "" if the thread runs no event loop. The asyncio loop of a notebook does not count, because blocking is harmless there.
+    Return "" unless the caller is in an asyncio task or in the thread of a running Twisted reactor. An asyncio task in a notebook
+    does not count, because blocking is harmless there.
     """
     if in_asyncio_task() and not hasattr(builtins, "__IPYTHON__"):
         return "the event loop of asyncio: use AsyncioClient, or asyncio.to_thread"

@@ -33,17 +33,18 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: The first read of a mirror that has loaded in the background waits this long to catch up with the latest writes.
+#: The first read of a mirror that has loaded in the background waits at most this long to catch up with the latest writes.
 _FIRST_SYNC_SECONDS = 1.0
-#: If no node has responded in time, the first read waits this much longer for the mirror to load its cache file.
+#: If no node has responded in time, the first read waits up to this much longer for the mirror to load its cache file.
 _CACHE_SECONDS = 3.0
-#: `sync` waits this long beyond its deadline for a node, to let a typed mirror run the validators of its model.
+#: `sync` waits up to this much longer than its deadline, so that a typed mirror can run the validators of its model.
 _CONVERSION_SECONDS = 10.0
-#: After a fork, a mirror that the child does not read waits this long before it connects. The delay lets a process that
-#: daemonizes fork again and close its file descriptors first.
+#: After a fork, the child's thread for a mirror waits this long before it connects, unless the child reads the mirror first. The
+#: delay lets a process that daemonizes fork again and close its file descriptors. There is no delay if the parent had no thread
+#: for the mirror.
 _AFTER_FORK_SECONDS = 1.0
-#: After a fork, the child's first read of a mirror waits this long for a node. Then it uses the content inherited from the
-#: parent.
+#: After a fork, the child's first read of a mirror waits at most this long for a node. If none responds, the read uses the
+#: content inherited from the parent.
 _INHERITED_SECONDS = 0.25
 #: Replaces `_INHERITED_SECONDS` if the parent had no thread that updated the mirror, because the inherited content can then be
 #: very old.
@@ -81,7 +82,7 @@ class BlockingSlot(SynchronizerSlot[F], ForkAware):
         self._first_reading_deadline: float | None = None
         self._next_poll_at = self._next_cache_write_at = -inf
         synchronizer = super().renew()
-        #: Whether each read polls for the keys, because uWSGI allows no background thread in this process. uWSGI does run threads
+        #: Whether reads poll for the keys, because uWSGI allows no background thread in this process. uWSGI does run threads
         #: during a request, so a mirror with `on_change` that is created in a request still gets a thread.
         self.is_polling = uwsgi.will_fork() or (uwsgi.lacks_threads() and not synchronizer.has_callback)
         return synchronizer
@@ -89,7 +90,7 @@ class BlockingSlot(SynchronizerSlot[F], ForkAware):
     def start(self, delay_seconds: float = 0.0) -> None:
         """Start the thread that loads the keys and follows their changes, unless this mirror polls.
 
-        A uWSGI process that has yet to fork starts no thread, but arranges for each worker to start one.
+        A uWSGI process that has yet to fork starts no thread, but arranges for each worker that can run threads to start one.
         """
         self.keep_alive()
         if not self.is_polling:
@@ -218,7 +219,7 @@ def _is_at_module_level() -> bool:
 
 
 def _start_in_worker() -> None:
-    """Start the mirrors' threads in a new uWSGI worker.
+    """Start the threads of the polling mirrors in a new uWSGI worker, if the worker can run threads.
 
     If uWSGI runs without a master process, the process that created the mirrors becomes worker 1 itself, without a fork.
     """
@@ -230,7 +231,9 @@ def _start_in_worker() -> None:
 
 
 def _wait_for_content(synchronizer: Synchronizer, now: float, until: float) -> bool:
-    """Wait until the mirror has content or the time `until` has come, and return True if it has content.
+    """Wait for the mirror's first content, and return True if it has content.
+
+    The wait for a node ends at the time `until`. The wait for a cache file can last `_CACHE_SECONDS` longer.
 
     Return False if the application has closed the mirror before it had any content. In other cases without content, raise
     Unavailable, Refused or Closed.
@@ -252,7 +255,8 @@ def _wait_for_content(synchronizer: Synchronizer, now: float, until: float) -> b
 def _sync(synchronizer: Synchronizer, deadline: float) -> None:
     """Bring a mirror up to date, and wait for that. Raises Unavailable after a timeout.
 
-    The update runs in another thread, because an exception from a signal handler could leave the mirror half updated.
+    The update runs in another thread if one can be started, because an exception from a signal handler could leave the mirror
+    half updated.
     """
     done: list[None] = []
     driver = synchronizer.scope.driver
@@ -263,7 +267,7 @@ def _sync(synchronizer: Synchronizer, deadline: float) -> None:
 
 @atexit.register
 def _write_caches() -> None:
-    """Write the cache files of all open mirrors when the process exits.
+    """Write the cache files of the open blocking mirrors when the process exits.
 
     A module-level mirror is never closed, and its threads simply stop with the process.
     """
@@ -284,8 +288,8 @@ class _BlockingMirror(MirrorHandle[F]):
     def age_seconds(self) -> float:
         """The seconds since a node last confirmed that the mirror is current. Without changes, a node confirms every 15 s.
 
-        The age is infinite if the mirror has not loaded yet. It is also infinite if the mirror has started from a cache file, and
-        the clock was set back after that file was written.
+        The age is infinite if the mirror has not loaded yet. It is also infinite if the mirror has started from a cache file
+        whose timestamp is in the future, because the clock was set back.
         """
         with suppress(ClientError):
             self._slot.begun()
@@ -333,8 +337,8 @@ class _BlockingMirror(MirrorHandle[F]):
 class BlockingMirror(_BlockingMirror[Synchronizer], KeysHandle):
     """A blocking Mirror, which a thread loads and keeps up to date. Any thread or event loop can read it.
 
-    Until the mirror has loaded, reads wait for it, at most for the client's deadline. If that deadline passes without content,
-    further reads raise Unavailable at once.
+    Until the mirror has loaded, reads wait for it, for up to the client's deadline, or `start_timeout_seconds` if that is
+    shorter. If this time passes without content, further reads raise Unavailable at once.
 
     After a fork, the child process begins with its parent's content. A mirror without a `with` block keeps updating in every
     child. A mirror with a `with` block updates only in children that read it.

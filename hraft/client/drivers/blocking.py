@@ -4,8 +4,8 @@ The driver's methods block instead of suspending, so a coroutine runs to complet
 lease renewal, runs in a daemon thread.
 
 In an application thread, a signal handler can raise an exception or call the client between any two steps. So this module has no
-lock that such a call could find already held. For the same reason, a connection is closed only by the thread that is using it.
-Other threads only shut its socket down.
+lock that such a call could find already held. For the same reason, a connection that a thread is using is closed only by that
+thread. Other threads only shut its socket down.
 """
 
 from __future__ import annotations
@@ -109,8 +109,8 @@ def clean_up(call: Coroutine[Any, Any, None]) -> None:
         else:
             run(call)
     except Exception as error:
-        # During interpreter shutdown, libraries can fail with any exception, so such errors are ignored. Anything that was not
-        # released expires on the cluster by itself.
+        # During interpreter shutdown, libraries can fail with any exception, so all errors except ClientError are ignored then.
+        # Anything that was not released expires on the cluster by itself.
         if isinstance(error, ClientError) or not sys.is_finalizing():
             raise
         call.close()
@@ -652,7 +652,8 @@ class _ResponseStream:
     ) -> Iterator[None]:
         """Guard a block of socket I/O: close the connection after any exception, and raise network errors as `kind`.
 
-        `describe_timeout` receives `timeout_seconds`, and returns the error text for a timeout.
+        A rejected TLS handshake is always raised as NotSent. `describe_timeout` receives `timeout_seconds`, and returns the error
+        text for a timeout.
         """
         expires_at = monotonic_seconds() + timeout_seconds
         try:

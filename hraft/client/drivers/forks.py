@@ -25,7 +25,7 @@ from time import monotonic, sleep
 #: How long a fork waits for a DNS lookup or a TLS handshake in another thread. If either takes longer, it is waiting for the
 #: network and holds no lock, so forking is safe.
 NETWORK_SECONDS = 1.0
-#: How long a fork waits for work other than network calls. Such work may include application code. This is also the limit on the
+#: How long a fork waits by default for a `delaying_forks` block, which may run application code. This is also the limit on the
 #: total wait of one fork.
 _WORK_SECONDS = 10.0
 #: How long interpreter exit waits for an application callback, which may never return.
@@ -85,7 +85,7 @@ def delaying_forks(longest_seconds: float = _WORK_SECONDS) -> Iterator[None]:
 
 
 def delaying_exit() -> AbstractContextManager[None]:
-    """Make interpreter exit wait until this block ends. Forks do not wait for the block."""
+    """Make interpreter exit wait until this block ends, for at most `_CALLBACK_SECONDS`. Forks do not wait for the block."""
     return delaying_forks(0.0)
 
 

@@ -61,7 +61,7 @@ class ResponseLost(NoResponse):
 
 
 class NoThread(RuntimeError):
-    """A thread cannot be started, because the process has too many threads or the interpreter is shutting down."""
+    """A thread cannot be started: the process has too many threads, the interpreter is shutting down, or uWSGI allows none."""
 
 
 class CancelToken(Protocol):
@@ -95,7 +95,10 @@ class Latch(Protocol):
     def is_set(self) -> bool: ...
 
     def set(self) -> None:
-        """Set the flag. The waiting tasks resume later, never from within this call."""
+        """Set the flag. The waiting tasks resume later, and not from within this call.
+
+        The exception is the Twisted driver with a test stub and no running reactor, which may resume them at once.
+        """
 
     async def wait(self, timeout_seconds: float) -> None:
         """Wait until the latch is set, but not longer than the timeout."""
@@ -124,7 +127,7 @@ class Disk(Protocol):
         """Return the content of a file, or None if the file does not exist."""
 
     def update(self, path: str, change: Callable[[bytes | None], bytes | None]) -> None:
-        """Replace the content of a file atomically. Other writers of the file wait until this call is done.
+        """Replace the content of a file atomically. Other writers wait for this call, and raise OSError if it takes too long.
 
         `change` receives the current content (None if there is no file), and returns the new content. If it returns None, the
         file is left as it is.
@@ -159,7 +162,9 @@ class Driver(Protocol):
         """Return a new latch."""
 
     def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
-        """Schedule a background task, and return without waiting for it to begin. `close` stops the task.
+        """Schedule a background task, and return without waiting for it to begin.
+
+        `close` stops the task, except in the blocking driver, whose threads must return by themselves.
 
         Raises NoThread if the driver needs a thread for the task and cannot start one.
         """
@@ -176,7 +181,8 @@ class Driver(Protocol):
     def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
         """Call `work` so that no exception from the application, such as one from a signal handler, can interrupt it.
 
-        If the driver uses another thread for this, wait at most `timeout_seconds` for `work` to finish.
+        If the driver uses another thread for this, wait at most `timeout_seconds` for `work` to finish. If that thread cannot be
+        started, `work` runs unprotected in the calling thread.
         """
 
     async def in_thread(self, work: Callable[[], T]) -> T:
@@ -215,7 +221,7 @@ class Driver(Protocol):
         """
 
     async def close(self) -> None:
-        """Stop the background tasks, and close all connections."""
+        """Close all connections, and stop the background tasks unless they are threads."""
 
 
 #: Failure reasons for error messages. Each driver's HTTP library words them differently, so all drivers use these texts.
