@@ -133,7 +133,7 @@ class KeyChanges:
                     yield
 
     def _read_some(self, changed: dict[_Range, _Events]) -> None:
-        """Read the next batch of history events, and add each one to `changed` under every subscribed range with its key."""
+        """Read the next batch of history events, and add each to `changed` under every subscribed range containing its key."""
         store, events_count = self._store, 0
         if store.kept_revision > self._position:
             changed.update((keys, deque([None])) for keys in self._subscriptions)

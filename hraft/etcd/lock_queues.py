@@ -39,7 +39,8 @@ from hraft.web.plans import submit_and_apply
 _log = Logger()
 T = TypeVar("T")
 
-#: The maximum number of calls on one node that wait for a lock, wait for an election, or observe an election.
+#: The maximum number of calls on one node that wait for a lock, wait for an election, or observe an election. The background
+#: tasks that put or delete the keys of these calls count towards the limit.
 WAITING_CALLS_COUNT = 10_000
 #: The delay before retrying a request that failed because there was no leader.
 RETRY_SECONDS = 0.5
@@ -48,7 +49,8 @@ _GRANTED_COUNT = 10_000
 #: The owner of the sessions in which lock keys are put. It is not a valid user name, so these sessions have their own quota, and
 #: no user can write in them.
 _SESSION_OWNER = "etcd locks"
-#: Temporary errors, which stop occurring when the cluster has a leader again.
+#: Temporary errors, which stop occurring when the cluster has a leader again. `_with_retries` excludes the subclasses for which
+#: that is not true.
 _TEMPORARY_ERRORS: Final = (
     errors.NotLeader,
     errors.ProposalDropped,
@@ -285,8 +287,8 @@ class LockQueues:
     async def _leave(self, name: bytes, key: bytes, own: Record) -> None:
         """Delete the key of a failed call, unless another call with the same lease may hold the lock through that key."""
         deletion: DeleteRange | Transaction = DeleteRange(key, None)
-        # An earlier call created the key, and that call holds the lock if the key is the oldest in the queue. So delete the key
-        # only if an older key exists.
+        # If the version is above 1, an earlier call created the key, and that call holds the lock if the key is the oldest in the
+        # queue. In that case, delete the key only if an older key exists.
         if own.version > 1:
             start, end = queue_of(name)
             deletion = Transaction((Compare(start, "create_revision", ">", own.create_revision - 1, end),), (), (deletion,))

@@ -191,9 +191,9 @@ class Observation:
         self._timer: IDelayedCall | None = None
 
     def begin(self, stream: Stream, needs_leader: bool) -> Observation:
-        """Start sending the election's current leader, if there is one, and each new leader.
+        """Start sending the election's current leader, if there is one, and then each change of the leader or of its value.
 
-        If `needs_leader` is true, end the stream when this node has lost contact with the Raft leader.
+        If `needs_leader` is true, end the stream when this node has had no Raft leader for `limits.WATCH_LEADERLESS_SECONDS`.
         """
 
         async def send(revision: int, key: bytes, record: Record) -> None:

@@ -226,7 +226,7 @@ class HeaderResponse(Struct):
 
 
 class LeaseGrantRequest(Struct, forbid_unknown_fields=True):
-    """Grant a lease. An `id` of 0 asks the store to choose the id."""
+    """Grant a lease. `id` must be 0, which asks the store to choose the id."""
 
     ttl: Int64 = field(default=0, name="TTL")
     id: Int64 = field(default=0, name="ID")
@@ -717,12 +717,12 @@ class ResponseTooLarge(Exception):
 
 
 def to_json(message: Struct, limit_bytes: int = sys.maxsize) -> Steps[bytes]:
-    """Encode a response as JSON. Raise ResponseTooLarge if it grows beyond `limit_bytes`.
+    """Encode a response as JSON.
 
-    The items of the message's lists are freed during encoding, so the message cannot be used afterwards.
+    The items of the message's lists may be freed during encoding, so the message cannot be used afterwards.
 
     To avoid blocking the event loop, this generator yields after at most STEP_RECORDS_COUNT list items, or after about STEP_BYTES
-    of values.
+    of values. Before each yield, it raises ResponseTooLarge if the output so far exceeds `limit_bytes`.
     """
     if not _has_long_list(message):
         return _encode(document_of(message))

@@ -139,7 +139,7 @@ def key_value(kv: KeyValue) -> bytes:
 def framed_in_steps(message: Struct, limit_bytes: int) -> Steps[bytes]:
     """Return the equivalent of `framed(encode(message))`, but yield regularly, so that a large response blocks nothing.
 
-    Encoding empties the message's lists, so the message cannot be used afterwards. Raise ResponseTooLarge if the result exceeds
+    Encoding may empty the message's lists, so the message cannot be used afterwards. Raise ResponseTooLarge if the result exceeds
     `limit_bytes`.
     """
     encoded = _Parts(limit_bytes)
@@ -174,7 +174,7 @@ class _Parts:
         self._step_count = self._step_bytes = 0
 
     def add_message(self, message: Struct) -> Steps[None]:
-        """Encode and add the fields of `message`. Its lists of keys are emptied in the process."""
+        """Encode and add the fields of `message`. Its lists of `KeyValue` objects may be emptied in the process."""
         if isinstance(message, TxnResponse):
             self._add(encode(TxnResponse(message.header, message.succeeded)))
             for each in message.responses:

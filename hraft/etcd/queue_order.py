@@ -25,8 +25,9 @@ SHORT_QUEUE_KEYS_COUNT = 32
 STEP_KEYS_COUNT = 256
 #: The maximum number of queues for which a sorted copy (`_SortedQueue`) is cached.
 ORDERS_COUNT = 256
-#: The maximum number of keys in all cached copies together. Each waiter has a lease, and the number of leases is limited, so a
-#: key range with more keys than this cannot be a real queue.
+#: The maximum number of keys in all cached copies together, enforced when a copy is added. Each waiter has a lease, and the
+#: number of leases is limited, so a key range with more keys than this cannot be a real queue. Such a range is scanned without a
+#: cached copy.
 ORDERED_KEYS_COUNT = 2 * limits.LEASES_COUNT
 
 Queued: TypeAlias = tuple[bytes, Record]
@@ -64,8 +65,8 @@ class _SortedQueue:
     def advance(self, store: KeyValueStore, keys_count: int) -> None:
         """Do a bounded amount of work to bring this copy closer to the store's current revision.
 
-        `keys_count` is the current length of the queue. The progress is stored in this object, so any call can continue the work,
-        and nothing is wasted if a call is cancelled.
+        `keys_count` is the length of the queue when the search began. The progress is stored in this object, so any call can
+        continue the work, and nothing is wasted if a call is cancelled.
         """
         if self._unread is None:
             # Replay the history if it reaches back far enough and is short. If there are more revisions to replay than keys in
@@ -157,8 +158,8 @@ class QueueIndex:
         return orders[name]
 
     def _search(self, order: _SortedQueue, keys_count: int, before: int | None) -> Steps[Queued | None]:
-        # Bring the sorted copy up to date first. An outdated copy could lack a key that is ahead of the caller's key, and the
-        # lock would then have two holders.
+        # First bring the sorted copy up to the revision `before`, or to the current revision if `before` is None. An older copy
+        # could lack a key that is ahead of the caller's key, and the lock would then have two holders.
         needed_revision = self._store().revision if before is None else before
         while order.revision < needed_revision:
             order.advance(self._store(), keys_count)

@@ -97,7 +97,8 @@ def is_in_order(request: RangeRequest) -> bool:
 def first_count(request: RangeRequest) -> int | None:
     """Return how many keys must be read from the start of the range, or None if all keys are needed.
 
-    If the keys will be sorted by something other than their name, one key more than the limit is read, as etcd does.
+    If the request has a sort target other than the key, but no sort order, one key more than the limit is read and sorted, as
+    etcd does.
     """
     if request.limit <= 0 or not is_in_order(request):
         return None

@@ -44,8 +44,8 @@ def simple_operations(request: TxnRequest) -> Iterator[RequestOp]:
 class ReadTransaction:
     """Executes a read-only transaction against one consistent state of the store.
 
-    `response` is a generator, and the store can change whenever it yields. The constructor therefore captures, all at once, the
-    current state of every key that the transaction may compare or read.
+    `response` is a generator, and the store can change whenever it yields. The constructor therefore captures, all at once, every
+    key that the transaction may compare or read at the current revision. Reads that name a revision need no capture.
     """
 
     def __init__(self, store: KeyValueStore, request: TxnRequest) -> None:

@@ -135,7 +135,8 @@ class EtcdService:
     """Implements the etcd calls for one node. `CALLS` maps the calls to these methods.
 
     Each of those methods takes the client's decoded message and the HTTP request that carried it. It returns a plan
-    (`hraft.web.plans`): a description of the read or write, which is executed after the permission check.
+    (`hraft.web.plans`): either the finished response, or a description of the read or write, which is executed after the
+    permission check.
 
     The methods and their plans raise either EtcdError or an error that `error_of` can translate.
     """
@@ -321,8 +322,8 @@ class EtcdService:
     def members(self, message: None, request: Request) -> Plan[MemberListResponse]:
         """Return the cluster members.
 
-        Some clients make this call before they log in. A client without valid credentials gets only the member ids and client
-        URLs.
+        Some clients make this call before they log in. If authentication is on, a client without valid credentials gets only the
+        member ids and client URLs.
         """
 
         async def ask(node: NodeService) -> MemberListResponse:
@@ -364,8 +365,8 @@ class EtcdService:
     def _change(self, change: MemberChange, node_id: str, answer: Callable[[], Any]) -> Plan[Any]:
         """Return a plan that removes or promotes a member, or transfers leadership to it, and then returns `answer()`.
 
-        After waiting for a while, the leader reports every refusal as permanent, even if a retry could succeed. The plan marks
-        such refusals as temporary again, so that etcd clients retry them.
+        After waiting for a while, the leader reports a refusal as permanent, even if a retry could succeed. For removals and
+        transfers, the plan marks such a refusal as temporary again, so that the client gets the status UNAVAILABLE.
         """
         voters = self._node.status().configuration.voters
         # A retry can succeed for a removal, unless the member is the only voter, and for a transfer to a voter. Promotions are

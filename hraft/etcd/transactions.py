@@ -85,7 +85,8 @@ def plan_of(message: TxnRequest, header: _Header) -> Plan[TxnResponse]:
         checked = _with_failing_branches(unavailable, message, transaction)
         try:
             checked.check()
-        # The rewritten transaction is invalid if several nested transactions contain failed reads. Report the first read error.
+        # The rewritten transaction is invalid if several nested transactions in one branch contain failed reads. Report the first
+        # read error.
         except ValueError:
             raise EtcdError(*next(iter(unavailable.values()))) from None
         return write(checked, past)

@@ -32,7 +32,8 @@ from hraft.limits import QUIET_REVISIONS_COUNT
 from hraft.web.store.watch_hub import WatchFilter, leaderless
 
 _encode: Final = msgspec.json.Encoder().encode
-#: If a client sets `fragment` in its watch request, a message with more bytes of events than this is split, as in etcd.
+#: If a gRPC client sets `fragment` in its watch request, a message with more bytes of events than this is split between events,
+#: as in etcd.
 FRAGMENT_BYTES = 1536 * 1024
 #: The error message that makes clients stop retrying. They restart a watch after every UNAVAILABLE error, unless the error has
 #: exactly this message.
@@ -72,16 +73,17 @@ class EtcdWatch(WatchFilter):
     def skip_unchanged(self, store: KeyValueStore, since: int | None) -> int | None:
         """Return the store revision after which the watch should start, given that the client has asked for `since`.
 
-        Return the current revision if the watch covers a single key and that key has not changed after `since`. In all other
-        cases, return `since`.
+        Return the current revision if the watch covers a single key that exists and has not changed after `since`. This requires
+        that `since` is at most QUIET_REVISIONS_COUNT revisions old, and not from before a jump of the store's revision. In all
+        other cases, return `since`.
 
         Skipping ahead avoids a needless "compacted" error. Clients resume a watch at its last event. For a key that rarely
         changes, such as the key that a lock waiter watches, that event may have left the history long ago.
         """
         if since is None or self.end is not None or not 0 < store.revision - since <= QUIET_REVISIONS_COUNT:
             return since
-        # The store's revision has jumped since then, as it does in a restore. `since` may therefore be a revision of another
-        # store, in which the key had a different value. Do not skip ahead.
+        # Do not skip ahead if the store's revision has jumped after `since`, as it does in a restore. `since` may then be a
+        # revision of another store, in which the key had a different value.
         if since < store.raised_revision:
             return since
         record = store.get(self.start)
@@ -115,7 +117,7 @@ class EtcdWatch(WatchFilter):
         """Return the last message of a watch that ends because of `problem`.
 
         If the history was compacted, the message cancels the watch. In all other cases, the message is an UNAVAILABLE error,
-        after which clients resume the watch.
+        after which clients resume the watch unless its text is NO_LEADER. `GrpcWatch` returns empty bytes in place of that error.
         """
         oldest_revision = problem.members.get("oldest_revision")
         if isinstance(oldest_revision, int):

@@ -6,8 +6,8 @@ A busy node serves the other nodes and lease renewals before other requests, and
 that has waited for 7 s. Renewals through gRPC have no priority over other requests. A leader does not expire a lease if a renewal
 for that lease has reached the leader.
 
-A node at its connection limit answers new clients with 503 `too_many_connections` and `Retry-After`, and logs a warning once a
-minute. To make room for a new client, it may close an existing connection:
+A node at its connection limit first tries to make room for a new client. If it cannot, it answers with 503 `too_many_connections`
+and `Retry-After`, and logs a warning at most once a minute. To make room, it closes an existing connection:
 
 - A connection on which a user has accessed keys is protected until it has been idle for 10 s.
 - A connection that has renewed a lease is protected until it has been idle for 30 s.
@@ -43,7 +43,8 @@ GRPC_GUESTS_COUNT = GUESTS_COUNT // 2
 
 #: If authentication is on, there are this many spare slots for guests, so that anonymous clients cannot lock an admin out.
 SPARE_GUESTS_COUNT = limits.HTTP_REFUSED_COUNT // 8
-#: After this time, an unauthenticated guest in one of the spare slots can be replaced by a new guest.
+#: After this time, a guest in one of the spare slots can be replaced by a new guest, unless it is busy with a request of an
+#: authenticated user.
 GUEST_GRACE_SECONDS = 0.5
 #: If authentication is on, a new client has this long for its TLS handshake and its login. During this time, its connection is
 #: only closed to make room if no better candidate exists.
@@ -66,7 +67,7 @@ class ConnectionPriority(IntEnum):
     UNKNOWN = 2
     #: A user has been served data, such as keys.
     SERVED = 3
-    #: A user has renewed a lease.
+    #: A user has renewed a lease. In HTTP/2: a user was sent data while a stream stays open, which may be renewing a lease.
     HOLDING = 4
 
 
@@ -98,14 +99,15 @@ class Patterns(msgspec.Struct, frozen=True):
     postpones.
     """
 
-    #: Lease renewals. A busy node serves them first, and a node at its connection limit serves them even for a guest (a
-    #: connection accepted beyond the limit).
+    #: Lease renewals, and related requests such as revocations. A busy node serves them first, and a node at its connection limit
+    #: serves them even for a guest (a connection accepted beyond the limit).
     renewals: tuple[bytes, ...] = ()
     #: Requests other than renewals that are served on a guest connection.
     guests: tuple[bytes, ...] = ()
     #: The paths that an HTTP/2 guest connection may call.
     guest_paths: tuple[bytes, ...] = ()
-    #: Path prefixes (not regular expressions). A user's HTTP/1 request for such a path raises the connection to SERVED.
+    #: Path prefixes (not regular expressions). A user's HTTP/1 request for such a path raises the connection's priority to
+    #: SERVED, if the response status is below 400, or is 404, 409 or 412.
     served_paths: tuple[bytes, ...] = ()
 
 

@@ -144,7 +144,8 @@ class State(Enum):
     ANSWERING = "answering"
     #: Sending a streaming response, such as a watch.
     STREAMING = "streaming"
-    #: The last response was written. Further data is discarded.
+    #: The last response was written, and further data is discarded. A connection that was handed over to HTTP/2 also has this
+    #: state, but passes its data on.
     CLOSING = "closing"
 
 
@@ -179,7 +180,8 @@ class HttpConnection(protocol.Protocol):
         self._refusal = refusal
         self._is_guest = is_guest
         self._standing = NEW
-        #: When an authenticated user last got a response on this connection; initially, when the connection was made.
+        #: When an authenticated user (any client, if authentication is off) last got a response on this connection; initially,
+        #: when the connection was made.
         self._user_seen_seconds = self._clock.seconds()
         self._requests = RequestParser()
         self._sender = self._requests.sender = Sender(False)
@@ -218,7 +220,8 @@ class HttpConnection(protocol.Protocol):
         self._streamed: Http1Stream | None = None
         #: The transport's write buffer is full: the client does not read its responses fast enough.
         self._is_full = False
-        #: The deadline for the client to read the data that was written last. The timeout in `_close` lasts at least until then.
+        #: The deadline for the client to read the last written portion of a large response. The timeout in `_close` lasts at
+        #: least until then.
         self._readable_until_seconds = 0.0
         #: Reading from the transport is paused.
         self._is_paused = False
@@ -324,8 +327,8 @@ class HttpConnection(protocol.Protocol):
             return
         request, response = self._requests.head(), problem.refusal()
         if self._current_request is not None:
-            # Close without a response: the request in progress may still take effect, so an error would be wrong. `turn` defines
-            # when a connection with a request in progress can be refused.
+            # Close without a response: the request in progress may still take effect, so an error would be wrong. This happens
+            # when the site evicts a busy connection to make room for a new client (see `turn`).
             self._end(b"")
         else:
             if self._requests.size_bytes or self._requests.headers is not None:
@@ -383,7 +386,7 @@ class HttpConnection(protocol.Protocol):
 
     @property
     def is_busy_for_user(self) -> bool:
-        """Whether a request of an authenticated user is being answered.
+        """Whether a request of an authenticated user (any client, if authentication is off) is being answered.
 
         A streaming response always counts, because no streaming endpoint is open to anonymous clients.
         """
@@ -516,7 +519,7 @@ class HttpConnection(protocol.Protocol):
             self._send_continue()
 
     def _head_checked(self, problem: Problem | None, is_first: bool) -> None:
-        if self._checking is None:  # The check was synchronous, or the connection was closed meanwhile.
+        if self._checking is None:  # The connection began to close while the check was running.
             return
         self._checking = None
         if problem is None:
@@ -539,7 +542,7 @@ class HttpConnection(protocol.Protocol):
             self._scheduler.later(lambda: self._answered(response))
             return
         request, self._waiting = self._current_request, None
-        if request is None:  # The client has disconnected.
+        if request is None:  # The connection is closed or closing.
             return
         now = self._clock.seconds()
         if self._sender.is_user:
@@ -741,8 +744,9 @@ class HttpConnection(protocol.Protocol):
     def _set_reading(self) -> None:
         """Pause or resume reading from the transport.
 
-        Reading continues while a request is being answered, in order to detect a disconnect. It pauses when more than
-        PIPELINED_BYTES are buffered.
+        Reading continues while a request is being answered, in order to detect a disconnect, but only until more than
+        PIPELINED_BYTES are buffered. Reading also pauses while the write buffer is full, and during an asynchronous check of a
+        request's headers.
         """
         if self._state is CLOSING:
             return
