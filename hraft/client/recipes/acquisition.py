@@ -184,8 +184,8 @@ class Acquisition:
         fence, lease = self.fence, self.lease
         assert fence is not None and lease is not None
         is_held = _is_held(fence, lease)
-        # The `otherwise` branch also runs if the lock was lost. So if that branch writes, it is wrapped in a nested transaction
-        # that checks the lock again. A read-only branch is not wrapped, because nesting counts towards the size limits of a
+        # The `otherwise` branch also runs if the lock was lost. So that branch is wrapped in a nested transaction that checks the
+        # lock again. A branch with only `Get` operations is not wrapped, because nesting counts towards the limits of a
         # transaction.
         is_guarded = not all(isinstance(operation, Get) for operation in otherwise)
         guarded = [Txn(is_held, otherwise)] if is_guarded else otherwise
@@ -194,7 +194,7 @@ class Acquisition:
             # outcome of its write in any case.
             done = await self._client.txn([*is_held, *compare], then, [Get(fence.key), *guarded])
         except LeaseNotFound as error:
-            if lease.is_held:  # The lock's own lease is alive, so the error is about a lease used in `then`.
+            if lease.is_held:  # The lock's own lease is alive, so the error is about another lease that the transaction uses.
                 raise
             raise LockLost(f"the lock {self._terms.name} was lost, and nothing was done: {error}") from error
         if done.succeeded:
@@ -240,7 +240,10 @@ class Acquisition:
             self._terms.tell(f"waiting for the lock {self._terms.name}, which is held by {holder}")
 
     async def _holder(self, scope: Scope) -> LockHolder | None:
-        """Return the holder of the lock, or None if it cannot be determined quickly. Reads only the start of the queue."""
+        """Return the holder of the lock, or None if it cannot be determined quickly.
+
+        The queue can be long, so only the `_MESSAGE_KEYS_COUNT` queue keys with the oldest leases are read.
+        """
         calls = self._client.within(scope.child(within_seconds=_MESSAGE_SECONDS, refused_seconds=0))
         try:
             page = await calls.get_many(self._terms.prefix, limit=_MESSAGE_KEYS_COUNT)

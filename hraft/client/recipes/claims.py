@@ -20,17 +20,17 @@ class TaskIdentity:
 
     def __init__(self, creator: object) -> None:
         self.name = object()
-        #: The `name` of the user that started this user's task. For example, `asyncio.wait_for` starts a task for its caller.
+        #: The `name` of the `TaskIdentity` that started this task. For example, `asyncio.wait_for` starts a task for its caller.
         self.creator = creator
-        #: Set when this user was just refused a lock object that is in use: the scope of the acquisition or `with` block that was
-        #: using the object.
+        #: Set when this task or thread has just failed to acquire a lock object because the object was in use. The value is the
+        #: scope of the acquisition or `with` block that was using the object.
         self.refused_for: Scope | None = None
 
     def works_for(self, other: TaskIdentity | None) -> bool:
         return other is not None and other.name in (self.name, self.creator)
 
     def delegate(self) -> None:
-        """Let the calling thread act on behalf of this user, as if it were a task that this user had started."""
+        """Let the calling thread act on behalf of this identity, as if it were a task that this identity had started."""
         _user.set(self)
 
     @staticmethod
@@ -62,7 +62,7 @@ class Claims:
 
     @property
     def first(self) -> tuple[Scope, TaskIdentity] | tuple[None, None]:
-        """The scope and the user that have the claim, or (None, None) if the claim is free."""
+        """The scope that has the claim and the identity of its task or thread, or (None, None) if the claim is free."""
         for scope, user in self._claims.copy().items():
             if scope.reason is None:
                 return scope, user

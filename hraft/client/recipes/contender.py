@@ -124,7 +124,7 @@ class Contender:
 
     @property
     def is_held(self) -> bool:
-        """Whether the lock is held, according to the client's local state. Only `txn` and `put` check it in the cluster."""
+        """Whether the lock is held, according to the client's local state. Only `txn` is certain to detect a loss."""
         return (acquisition := self.acquisition) is not None and acquisition.is_held
 
     @property
@@ -187,8 +187,8 @@ class Contender:
         try:
             await self._claim(acquisition)
             fence, lease = await acquisition.acquire()
-            # The `on_lost` callbacks run in another thread. Let that thread act for the caller, so that a callback can acquire
-            # the lock again for the caller's `with` block.
+            # In a blocking client, the `on_lost` callbacks run in another thread. Let that thread act for the caller, so that a
+            # callback can acquire the lock again for the caller's `with` block.
             if scope.driver.is_blocking:
                 lease.on_lost(TaskIdentity.present().delegate)
             lost = "lost the lock %s: its lease has ended, or its key was deleted"
@@ -219,10 +219,10 @@ class Contender:
         return self._acquisitions.first if block[0] is None else block
 
     def _has_refused(self, user: TaskIdentity) -> bool:
-        """Return whether `user`, which calls `release`, has had its `acquire` rejected because this object was in use.
+        """Return whether the task or thread `user` has had its `acquire` rejected because this object was in use.
 
-        Such a release, typically in a `finally` clause, must not release the lock of another task. The object may have passed to
-        yet another task since the rejection, so the exception that is being handled is checked, too.
+        If `user` then calls `release`, typically in a `finally` clause, that must not release the lock of another task. The
+        object may have passed to yet another task since the rejection, so the exception that is being handled is checked, too.
         """
         scope, holder = self._claimed
         if scope is None or holder is user:

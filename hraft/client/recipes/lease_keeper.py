@@ -275,8 +275,8 @@ class LeaseKeeper:
     def lose(self) -> None:
         """Mark the lease as lost, and call the `on_lost` callbacks.
 
-        The callbacks run where signal handlers cannot interrupt them (`shielded`). Otherwise an exception from a signal handler
-        would be mistaken for a failure of a callback.
+        In a blocking client, `shielded` runs the callbacks in another thread, where signal handlers cannot interrupt them.
+        Otherwise an exception from a signal handler would be mistaken for a failure of a callback.
         """
         self._driver.shielded(partial(self.end, is_lost=True), _CALLBACKS_SECONDS)
         self.scope.end(LeaseLost("the lease was lost"))
@@ -315,8 +315,8 @@ async def grant_lease(client: ScopedCalls, ttl_seconds: Ttl, scope: Scope) -> Le
         renewed_at = scope.driver.seconds()
         if lease.remaining_seconds > lease.ttl_seconds / 3 or renewed_at >= deadline:
             return lease
-        # Retries have used up most of the time to live, which counts from the first attempt, because that attempt may have
-        # created the lease. So renew the lease before returning it.
+        # Retries or a slow response have used up most of the time to live. That time counts from the first attempt, which may
+        # have created the lease. So renew the lease before returning it.
         try:
             await calls.renew(lease.id, deadline - renewed_at)
         except LeaseNotFound:

@@ -26,7 +26,11 @@ class LockHandle:
 
     @property
     def is_held(self) -> bool:
-        """Whether the lock is held, according to the client's local state. Only `txn` and `put` check it in the cluster."""
+        """Whether the lock is held, according to the client's local state.
+
+        That state can be out of date. Only `txn` and `put` are certain, because the cluster checks the lock when it executes
+        them.
+        """
         return self._contender.is_held
 
     @property

@@ -51,8 +51,8 @@ _PATHS = ("/v1/kv/", "/v1/increment/", "/v1/txn", "/v1/ttl/")
 
 Exchange: TypeAlias = Callable[[str, Request, float, float, Scope], Awaitable[Response]]
 #: Only requests with the same `_Kind` share a batch. Its fields are: the node's URL, the target cluster, the request category
-#: (renewal, write or type of read), the binary exponent of the timeout, and the thread id of the event loop (0 in a blocking
-#: client).
+#: (renewal, write or type of read), the binary exponent of the seconds after which the response counts as late (so these times
+#: differ by less than a factor of two), and the thread id of the event loop (0 in a blocking client).
 _Kind: TypeAlias = "tuple[str, str | None, str, int, int]"
 #: A request, the seconds after which its response counts as late, and its total timeout in seconds.
 _Attempt: TypeAlias = tuple[Request, float, float]

@@ -39,7 +39,8 @@ async def finish_callback(scope: Scope, result: Awaitable[object], name: str) ->
 def log_failure(scope: Scope, name: str, error: Exception) -> None:
     """Log the exception being handled. `Closed` is ignored, because it only means that the application closed its client."""
     if not isinstance(error, Closed):
-        # `EventLog` writes nothing unless `logging` has been imported. Import it, so that this error is always reported.
+        # `EventLog` writes nothing unless `logging` has been imported. Import it, so that an application that does not use
+        # `logging` also sees this error.
         import_module("logging")
         with suppress(Exception):  # A logging handler can itself raise an exception.
             scope.log.write("exception", "%s has failed", name)

@@ -45,11 +45,12 @@ from hraft.client.wire.encoding import read_cluster
 from hraft.client.wire.messages import Request, Response, error_from, problem_document, revision_of
 from hraft.limits import CLIENT_TIMEOUT_SECONDS
 
-#: A call is not retried with less than this time left, provided that it certainly was not executed. Such a short attempt could
-#: time out, which would turn a clean failure into an unknown outcome.
+#: Once a call has tried every node, it is not retried with less than this time left, provided that it certainly was not executed.
+#: Such a short attempt could time out, which would turn a clean failure into an unknown outcome. For a call with a short
+#: deadline, the threshold is lower (see `_last_try_seconds`).
 CLIENT_LAST_TRY_SECONDS = 1.0
-#: Before its first write, a client checks that all endpoints belong to the same cluster. This is the timeout for each endpoint
-#: after the first one that responds.
+#: Before its first write, a client checks that all endpoints belong to the same cluster. Once one endpoint has reported its
+#: cluster, the client waits at most this long for each further endpoint.
 CLIENT_CLUSTER_CHECK_SECONDS = 0.25
 #: The maximum size of a response. It leaves ample room for a 4 MiB page of keys in which every byte is escaped.
 CLIENT_ANSWER_BYTES = 64 * 1024 * 1024
@@ -63,7 +64,8 @@ _CONTACT_SECONDS = 2.0
 #: While all endpoints return errors, a client with several endpoints waits this long before it replaces its connections. The time
 #: is enough for a leader election.
 _RECONNECT_SECONDS = 2.0
-#: A node that has responded within this time, but is slow to accept a new connection, is assumed to be busy and not down.
+#: If a node has responded within this time, but is slow to accept the connection of a background watch, the node is assumed to be
+#: busy and not down.
 _HEARD_SECONDS = 10.0
 #: When responses take longer than `_SLOW_SECONDS`, a background call waits for the existing connection to become free instead of
 #: opening a second connection. It waits for at most `_CONNECTION_WAIT_SECONDS`.
@@ -100,9 +102,10 @@ class Caller:
         self.failed_attempts_count = 0
         #: The node that received the last request.
         self.last_url = ""
-        #: The start time of the oldest call that is still waiting for its result, or None if no call is waiting.
+        #: When the client began to wait for the cluster, to be shown to a user who is waiting. A new call sets this if it is
+        #: None, and the final response to any call resets it to None.
         self.waiting_since: float | None = None
-        #: The latest time at which the oldest waiting call will time out.
+        #: When the wait that began at `waiting_since` is expected to time out. Each failed attempt updates this for its call.
         self.waiting_until = 0.0
         self._has_checked_clusters = len(endpoints) == 1
         #: The time at which idle connections are replaced with new ones, unless a node has served a request by then.
@@ -126,7 +129,8 @@ class Caller:
         """Send a request, retrying as needed, and return the final response, which may have an error status.
 
         Raises Unavailable or OutcomeUnknown if there is no final response by the deadline. If `scope` (default: the client's root
-        scope) ends first, the error with which it ended is raised.
+        scope) ends first, the error with which it ended is raised, or OutcomeUnknown if a write may have been executed. Raises
+        Refused if the endpoints belong to two clusters, or if only clusters with outdated data respond.
         """
         call = _Call(self, request, self.deadline() if deadline is None else deadline, scope or self.scope)
         try:
@@ -161,7 +165,7 @@ class Caller:
 
         - An endpoint that is down is skipped.
         - If an endpoint times out, the remaining endpoints are not checked, because the network may be slow.
-        - Endpoints that the first node lists as members of its cluster are not contacted, which saves a connection to each.
+        - Endpoints that the first node lists as running cluster members are not contacted, which saves a connection to each.
         """
         if self._has_checked_clusters:
             return
@@ -382,9 +386,11 @@ class _Call:
         self._has_unknown_outcome = False
         self._rounds_count = 0
         self._uses_shared_connection = False
-        #: The attempts that have timed out, as (node URL, start time, end time).
+        #: The attempts that have timed out, as (node URL, start time, end time). A lease renewal or hedged read that has lost its
+        #: connection and is retried at the same node also counts.
         self._silences: list[tuple[str, float, float]] = []
-        #: The endpoints that have refused the connection since the last response, with the reasons.
+        #: The endpoints that have refused the connection since the last response from hraft, with the reasons. A response from a
+        #: server that is not hraft, or from a cluster with outdated data, also counts as a refusal.
         self._refusals: dict[str, str] = {}
         #: The URLs whose last response did not come from hraft, but from a proxy or some other server.
         self._strangers: set[str] = set()
@@ -491,9 +497,10 @@ class _Call:
         caller, request, sent_at = self._caller, self._request, self._driver.seconds()
         silence_seconds, longest_seconds = self._timeouts(self._deadline - sent_at)
         if request.method != "GET":
-            # All attempts of a write name the same target cluster. If an unrelated cluster replaces the target meanwhile, it must
-            # reject the write, because the lease ids and revisions in the request are not valid there. `safe_cluster` changes the
-            # target only if a concurrent call has written to a cluster restored from the same data, where the ids remain valid.
+            # Retries of a write keep the target cluster of the previous attempt. If an unrelated cluster replaces the target
+            # meanwhile, it must reject the write, because any lease ids and revisions in the request are not valid there.
+            # (`_judge` then retargets a write that has none.) `safe_cluster` changes the target of a retry only if a concurrent
+            # call has written to a cluster restored from the same data, where the ids remain valid.
             cluster = caller.own_writes.safe_cluster(request.cluster or caller.endpoints.cluster)
             if cluster != request.cluster:
                 request = self._request = replace(request, cluster=cluster)
@@ -515,7 +522,7 @@ class _Call:
             ways.switch(response.url)
         except NoResponse as error:
             self._has_unknown_outcome |= request.is_write and not isinstance(error, NotSent)
-            self._check_scope()  # If the call was cancelled, raise now, so that this does not count as a failure of the node.
+            self._check_scope()  # If the call's scope has ended, raise now, so that this does not count as a failure of the node.
             return self._no_response(ways, way.url, error, sent_at), None
         except BadResponse as error:
             self._last_error = f"{way.url}: {error}"
@@ -651,8 +658,8 @@ class _Call:
             return verdict
         if ways.redirected(_origin(response.headers.get("location")) or response.headers.get("x-hraft-leader")):
             return verdict
-        # The redirect cannot be followed now. Reconnect, because a host name may have moved to another node since the idle
-        # connections were opened.
+        # The redirect cannot be followed now. Unless the status is 421, reconnect, because a host name may have moved to another
+        # node since the idle connections were opened.
         if response.status != 421:
             self._driver.close_idle_connections()
         return Verdict.RETRY
@@ -746,7 +753,11 @@ class _Call:
         )
 
     def _avoid_node(self, ways: Round, response: Response, reason: str, is_silent: bool = False) -> Verdict:
-        """Discard a response, and move on to another node. Return RETRY if the request was not executed, else UNKNOWN."""
+        """Discard a response, and move on to another node.
+
+        Return RETRY if the node has rejected the request with `wrong_cluster` or `split_brain`, and so has not executed it.
+        Return UNKNOWN for any other response.
+        """
         self._last_error = reason
         ways.failed(is_silent=is_silent)
         is_not_done = response.status >= 400 and problem_document(response).get("code") in (WRONG_CLUSTER, SPLIT_BRAIN)
@@ -855,7 +866,7 @@ class _Call:
 
     @property
     def _is_refused_everywhere(self) -> bool:
-        """Whether all endpoints refuse connections."""
+        """Whether all endpoints refuse connections (see `_refusals`), and no discovered member is reachable."""
         endpoints = self._caller.endpoints
         return not endpoints.reaches_members and all(url in self._refusals for url in endpoints.urls)
 

@@ -19,7 +19,8 @@ SPLIT_BRAIN = "split_brain"
 def has_same_ids(cluster: str | None, other: str | None) -> bool:
     """Return whether the lease ids, session ids and revisions of one cluster are valid in the other cluster.
 
-    This is the case after `hraft restore`. None stands for an unknown cluster, and matches any cluster.
+    This is the case if both stem from the same data, as after `hraft restore`. None stands for an unknown cluster, and matches
+    any cluster.
     """
     return cluster is None or other is None or cluster[:16] == other[:16]
 

@@ -5,7 +5,8 @@ cluster's member list.
 
 **Past failures only change the order. They never exclude an endpoint.** In each `Round` (one pass over the nodes), every endpoint
 gets the chance to forward the request to the leader, and at most one redirect is followed. An address is excluded only for
-safety: if it is a member that has not been verified to belong to this cluster, or if it would downgrade HTTPS to HTTP.
+safety: if it is a member that has not been verified to belong to this cluster, if it would downgrade HTTPS to HTTP, or if it
+would bypass a proxy or application that serves the API under a path.
 """
 
 from __future__ import annotations
@@ -72,7 +73,8 @@ class EndpointList:
         self._chance = chance
         self._order = _shuffled(self.urls, chance)
         self._written_at: deque[float] = deque(maxlen=FREQUENT_WRITES_COUNT)
-        #: The endpoints and members whose last request failed, oldest failure first. The value is True for a timeout.
+        #: The endpoints and members whose last request failed, oldest failure first. The value is True if the node was
+        #: unresponsive.
         self._failures: dict[str, bool] = {}
         #: Whether any node has ever served a request of this client, which proves that the configured endpoints are correct.
         self.has_served = False
@@ -98,7 +100,7 @@ class EndpointList:
     def in_order(self) -> tuple[str, ...]:
         """Return the configured endpoints and the verified members, in the order in which to try them.
 
-        Nodes without a failure come first, then nodes whose last request failed, and finally nodes whose last request timed out.
+        Nodes without a failure come first, then nodes whose last request failed, and finally nodes that were unresponsive.
         """
         urls = self._order
         if self._checked:
@@ -114,12 +116,15 @@ class EndpointList:
         self._failures.pop(url, None)
 
     def prefer(self, url: str) -> None:
-        """Try this node first from now on."""
+        """Forget the last failure of the node at `url`. If it is a configured endpoint, also try it first from now on."""
         self._failures.pop(url, None)
         self._order = tuple(sorted(self._order, key=url.__ne__))
 
     def failed(self, url: str, is_unreachable: bool = False, is_silent: bool = False) -> None:
-        """Record a failed request, so that other nodes are tried before `url`. `is_silent` means that it timed out."""
+        """Record a failed request, so that other nodes are tried before `url`.
+
+        `is_silent` means that the node is unresponsive, and not just that it has returned an error or refused the connection.
+        """
         self._failures.pop(url, None)
         if url in self.urls or url in self.members:
             self._failures[url] = is_silent
@@ -159,7 +164,7 @@ class EndpointList:
         return None
 
     def is_downgrade(self, url: str) -> bool:
-        """Return whether this node has no TLS although all listed endpoints have it."""
+        """Return whether `url` has no TLS although all configured endpoints have it."""
         return not url.startswith("https:") and all(named.startswith("https:") for named in self.urls)
 
     def redirect_succeeded(self, url: str) -> None:

@@ -1,4 +1,7 @@
-"""Client logging, to the standard library logger "hraft". Each kind of event is logged at most once a minute."""
+"""Client logging, to the standard library logger "hraft".
+
+Outages, leader changes and reconnected watches are each logged at most once a minute. Other messages are not rate-limited.
+"""
 
 from __future__ import annotations
 
