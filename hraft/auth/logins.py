@@ -95,7 +95,7 @@ class FailedLogins:
     """Counts failed logins, to rate-limit password guessing.
 
     `begun` counts each attempt as a failure when it starts, so that parallel attempts cannot bypass the limit. `uncount_attempt`
-    undoes that count if the attempt succeeds.
+    undoes that count if the attempt succeeds, or if the node was too busy to check the password.
     """
 
     def __init__(self, seconds: Callable[[], float]) -> None:
@@ -519,8 +519,8 @@ def _parse(header: bytes) -> tuple[str | None, bytes]:
 # --- reloading --------------------------------------------------------------------------------------
 
 
-#: The result of polling the user file: its stamp, and its users or the error. The stamp is None if the file is missing. The
-#: second item is None if the file may still be being written.
+#: The result of polling the user file: its stamp, and its users or the error. The stamp is None if the file is missing or
+#: `os.stat` fails for another reason. The second item is None if the file may still be being written.
 _Found: TypeAlias = tuple[Stamp | None, dict[str, User] | BadUserFile | None]
 
 

@@ -206,7 +206,7 @@ def edit_users(path: str, change: Callable[[dict[str, User]], object]) -> None:
     A missing file is treated as having no users. Comment lines are moved to the beginning of the file.
 
     Raises BadUserFile if the file is invalid or inaccessible, or if another process is editing it. Exceptions from `change`
-    propagate. After any error, the file is unchanged.
+    propagate, except that an OSError becomes BadUserFile. After any error, the file is unchanged.
     """
     _check_not_planted(path)
     # Replace the target of a symbolic link and not the link, because other links may point to the same file.

@@ -29,7 +29,7 @@ from hraft.operating_system.shell import use_utf8_output
 #: Exit codes for an OSError and for a failed write to stdout. They differ from the exit codes that report a command's result,
 #: such as 1 for a key that does not exist.
 FAILED, OUTPUT_FAILED = 5, 8
-#: The key in `click.Context.meta` that stores whether --json appears anywhere on the command line.
+#: The key in `click.Context.meta` that stores whether --json appears anywhere on the command line, except after a `--`.
 _IS_JSON = "hraft.is_json"
 #: The prefix for the parameter name of a global option that is copied to a subcommand.
 _GLOBAL = "global_"

@@ -17,7 +17,10 @@ from hraft.storage.backup import copy_original, is_original
 
 
 def is_stream(file: str) -> bool:
-    """Return whether `file` is `-`, a pipe or a device, as opposed to a regular file or a path that does not exist."""
+    """Return whether `file` is `-`, a pipe or a device, as opposed to a regular file or a path that does not exist.
+
+    Every path below /dev/ counts as a device.
+    """
     return file == "-" or file.startswith("/dev/") or (os.path.exists(file) and not os.path.isfile(file))
 
 

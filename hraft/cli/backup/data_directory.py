@@ -100,7 +100,7 @@ class Contents:
     snapshots: tuple[FoundSnapshot, ...]
     #: A description of the entries that are missing between the newest valid snapshot and the log; empty if there are none.
     gap: str
-    #: A description of the entries that are missing at the end of the log; empty if there are none.
+    #: A description of the entries that are missing at the end of the log; empty if there are none, or if `damage` is set.
     lost_end: str
 
     @property
@@ -129,8 +129,8 @@ class Contents:
 def read_contents(path: str, identity: Identity | None = None) -> Contents:
     """Read and verify all files of a data directory. If `identity` is given, it is used instead of node.json.
 
-    Raises DirectoryUnusable if `path` is not a data directory. Raises LogCorrupted if node.json is missing or damaged, or if the
-    file names are inconsistent. Raises FormatUnknown if a file has an unsupported format.
+    Raises DirectoryUnusable if `path` is not a data directory or cannot be read. Raises LogCorrupted if node.json is missing or
+    damaged, or if the file names are inconsistent. Raises FormatUnknown if a file has an unsupported format.
     """
     files = ReadOnlyFileSystem()
     identity = identity or read_identity(files, path)
@@ -348,7 +348,8 @@ _SET_ASIDE = "the log still has the entries that this snapshot covers; the next 
 class Diagnosis:
     """A problem in a data directory.
 
-    If `is_damage` is true, a node cannot start with the directory. Otherwise the node repairs the problem when it starts.
+    If `is_damage` is true, a node cannot start with the directory. Otherwise the node repairs or ignores the problem when it
+    starts.
     """
 
     problem: str

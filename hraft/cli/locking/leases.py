@@ -1,4 +1,4 @@
-"""The `hraft lease` commands, which grant, renew, show and revoke leases."""
+"""The `hraft lease` commands, which grant, renew, show, list and revoke leases."""
 
 from __future__ import annotations
 

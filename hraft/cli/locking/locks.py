@@ -166,8 +166,8 @@ class Child:
         code = os.waitstatus_to_exitcode(status)
         self._code = processes.shell_code(code)
         if self._remaining_seconds() <= 0:
-            # The lease has expired unnoticed, because this process was suspended and its timers have not fired yet. Treat the
-            # lock as lost, because the command may have run without it.
+            # The lease may have expired unnoticed, because this process was suspended and its timers have not fired yet. Treat
+            # the lock as lost, because the command may have run without it.
             self.lose()
         elif code < 0:
             # The command was killed by a signal and could not clean up, so terminate its remaining child processes.

@@ -66,7 +66,7 @@ def _leader_url(view: ClusterView) -> str | None:
     return next((url_of(member.http_address) for member in view.members if member.is_leader and member.http_address), None)
 
 
-#: `hraft status` and `hraft members` report a node as unreachable if it does not respond within this time.
+#: How long `hraft status` and `hraft members list` wait for the response of a node before they treat it as unreachable.
 _NODE_TIMEOUT_SECONDS = 3.0
 
 
@@ -182,8 +182,8 @@ def _alarms_of(nodes: list[dict[str, Any]], *kinds: str) -> list[dict[str, Any]]
 def _has_unreported_quorum(nodes: list[dict[str, Any]], view: ClusterView) -> bool:
     """Return whether some voters that this command cannot reach must be online, although it is unknown which ones.
 
-    This happens when the reachable voters are a minority but report a quorum, and one of them is a follower that runs hraft 0.2.
-    Such a follower does not report the leader's last contact with each member.
+    This happens when the reachable voters are not a majority, but a reachable node with hraft 0.2 reports a quorum. A follower
+    with that release does not report the leader's last contact with each member.
     """
     if any(member.last_contact_seconds is not None for member in view.members):
         return False
@@ -319,7 +319,10 @@ def _summary(nodes: list[dict[str, Any]], is_paused: bool) -> str:
 
 
 def _with_lags(nodes: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the nodes with a `lag` field added: the number of committed entries that the node has not applied yet."""
+    """Return the nodes with a `lag` field added: the number of committed entries that the node has not applied yet.
+
+    A node that has an `error` field has returned no status, and is left unchanged.
+    """
     committed = max((node["commit_index"] for node in nodes if "error" not in node), default=0)
     return [node if "error" in node else {**node, "lag": max(0, committed - node["applied_index"])} for node in nodes]
 

@@ -60,10 +60,10 @@ async def _watch(client: Client, session: Session, seconds: int, count: int | No
 
 
 async def _ask_all(client: Client, session: Session, seconds: int) -> tuple[list[dict[str, Any]], list[str]]:
-    """Request the request statistics of all members. Return the responses, and the names of the members that did not respond.
+    """Fetch the request statistics of the members. Return the responses, and the names of the members that did not respond.
 
-    If no member responds at its own address, as behind a load balancer, the only response is that of the node that responds at
-    the command's endpoint.
+    Members whose HTTP address is unknown are skipped. If no member responds at its own address, as behind a load balancer, the
+    only response is that of the node that responds at the command's endpoint.
     """
     members = (await client.cluster()).members
     endpoint = session.caller.last_url

@@ -24,8 +24,8 @@ _ADVICE_FOR_FULL_DISK: Final = "its disk is full, so it may be unable to store n
 
 def findings_of_cluster(looks: Sequence[NodeReport]) -> list[Finding]:
     """Run all cluster checks and return their findings. Causes are listed before their consequences."""
-    # `caution` is empty unless there are signs of a split brain. If it is set, it replaces all advice to start, stop or replace a
-    # node.
+    # `caution` is empty unless there are signs of a split brain. If it is set, it replaces the advice to start, stop or replace a
+    # node in the findings about unreachable nodes, the leader, the quorum, and the alarms about another cluster.
     caution = advice_in_split_brain(looks)
     findings = list(_reached(to_check(looks), caution))
     # Check only the nodes of the main cluster. A node of another cluster is ignored, even if it has the same name as a member.
@@ -40,7 +40,10 @@ def findings_of_cluster(looks: Sequence[NodeReport]) -> list[Finding]:
 
 
 def _with_advice(findings: Iterator[Finding], advice: str) -> Iterator[Finding]:
-    """Yield the findings with their advice replaced by `advice`. If `advice` is empty, yield them unchanged."""
+    """Yield the findings with their advice replaced by `advice`.
+
+    A finding that has no advice is yielded unchanged. So are all findings if `advice` is empty.
+    """
     for finding in findings:
         yield replace(finding, advice=advice) if advice and finding.advice else finding
 
@@ -260,7 +263,7 @@ _NO_LOGIN: Final = Login("", False, 0)
 
 
 def _difference(by_node: dict[str, Login]) -> str:
-    """Describe on which nodes a user differs from the majority of nodes, or return "" if it is the same everywhere.
+    """Describe on which nodes a user differs from its most common version, or return "" if it is the same everywhere.
 
     `by_node` maps each node name to the user as that node lists it.
     """

@@ -27,9 +27,9 @@ _OPEN_SHARE: Final = 0.8
 #: Warn if a node uses this fraction of its connection limit. Below it, if one of three nodes fails, the other two have room for
 #: its clients. The number of watches is then below its limit, too.
 _CONNECTIONS_SHARE: Final = 0.6
-#: Warn if watches use this fraction of a node's connection limit. Watches may use three quarters of the connections, and this is
-#: half of that. Below it, if one of two read replicas fails, the other has room for the watches of its mirrors (client-side
-#: copies of keys).
+#: Warn if watches use this fraction of a node's connection limit. Watches may use up to three quarters of the connections, and
+#: this is half of that. Below this fraction, if one of two read replicas fails, the other has room for the mirrors (client-side
+#: copies of keys, each with a watch) that used the failed replica.
 _WATCHES_SHARE: Final = 0.375
 #: Warn if this fraction of the storage quota, or of the lease limit, is in use. The Prometheus alerts use the same threshold.
 _QUOTA_SHARE: Final = 0.8

@@ -27,8 +27,9 @@ from hraft.net.addresses import url_of
 _METRIC = re.compile(r"^(\w+|hraft_certificate_\w+\{.*\}) (-?[0-9]+(?:\.[0-9]+)?(?:e[+-][0-9]+)?)$", re.MULTILINE)
 #: Extracts the node name from a /metrics response.
 _SENDER = re.compile(r'^hraft_build_info\{.*\bnode="([^"\\]*)"', re.MULTILINE)
-#: The most rounds of following the addresses in responses to further nodes. The rounds reach (1) the members, (2) another cluster
-#: that the members have detected, (3) that cluster's members, and (4) any addresses that those report.
+#: The command finds nodes in rounds: each round queries the addresses that the responses so far have named. This is the maximum
+#: number of rounds. They reach (1) the members, (2) another cluster that the members have detected, (3) that cluster's members,
+#: and (4) any addresses that its members report.
 _ROUNDS_COUNT: Final = 4
 #: At most this many addresses of other clusters are taken from the response of one node.
 _OTHER_ADDRESSES_COUNT: Final = 32
@@ -59,8 +60,8 @@ class NodeReport:
     metrics: dict[str, float] = field(default_factory=dict)
     #: How far the node's wall clock is ahead of the local clock; None if unknown.
     clock_ahead_seconds: float | None = None
-    #: The users who can log in at this node. None if authentication is off, or if the command lacks the admin credentials that
-    #: are needed to list them.
+    #: The users who can log in at this node. None if they were not listed, for example because authentication is off, or because
+    #: the command lacks the admin credentials that are needed to list them.
     logins: dict[str, Login] | None = None
     #: True for a member that this command cannot reach, but that the leader has contact with.
     is_online: bool = False
@@ -134,15 +135,18 @@ async def collect_node_reports(client: Client, caller: Caller, endpoints: str, w
 
 
 def by_cluster(looks: Sequence[NodeReport]) -> list[list[NodeReport]]:
-    """Group the nodes by cluster. Nodes that were removed from their cluster are left out, because their state is outdated."""
+    """Group the nodes by cluster, leaving out those whose cluster is unknown.
+
+    Nodes that were removed from their cluster are also left out, because their state is outdated.
+    """
     clusters: dict[str, list[NodeReport]] = {}
     for look in looks:
         if look.cluster is not None and look.removed_index is None:
             clusters.setdefault(look.cluster, []).append(look)
     groups = []
     for nodes in clusters.values():
-        # If the data directory of a one-node cluster is copied, the nodes that run on the copies have the same cluster id. But
-        # each is a separate cluster, so each gets its own group.
+        # If the data directory of a cluster's only voter is copied, the nodes that run on the copies have the same cluster id.
+        # But each is a separate cluster, so each gets its own group.
         copies = [look for look in nodes if look.sole_voter_process_id][1:]
         groups.append([look for look in nodes if look not in copies])
         groups += [[look] for look in copies]
@@ -167,7 +171,7 @@ def of_main_cluster(looks: Sequence[NodeReport]) -> list[NodeReport]:
 def to_check(looks: Sequence[NodeReport]) -> list[NodeReport]:
     """Return the nodes to check in detail: the endpoints from the command line, and the members of the main cluster.
 
-    The remaining nodes belong to other clusters, and are used only by the split brain check.
+    The remaining nodes are used only by the split brain check. If `of_main_cluster` finds no main cluster, return all nodes.
     """
     main = of_main_cluster(looks)
     if not main:
@@ -182,7 +186,10 @@ def to_check(looks: Sequence[NodeReport]) -> list[NodeReport]:
 
 
 def other_urls(looks: Sequence[NodeReport]) -> list[str]:
-    """Return the URLs at which these nodes have detected other clusters. An invalid address is returned unchanged."""
+    """Return the URLs at which these nodes have detected other clusters. An invalid address is returned unchanged.
+
+    Nodes that were removed from their cluster, or that must not receive credentials, are skipped.
+    """
     urls = []
     for look in looks:
         if look.claim is None or look.is_anonymous or look.removed_index is not None:

@@ -43,7 +43,7 @@ async def _response(client: Client, url: str, path: str) -> Any:
 
 
 def save_report(path: str, findings: Sequence[Finding], nodes: dict[str, dict[str, Any]]) -> None:
-    """Write a report that only its owner can read. An existing file is replaced."""
+    """Write the report to `path`. Only its owner can read a new file; an existing file is overwritten, and keeps its mode."""
     document = {
         "saved_at": datetime.now(timezone.utc).isoformat(timespec="seconds"),
         "command": {"hraft": __version__, "python": sys.version, "system": platform.platform()},

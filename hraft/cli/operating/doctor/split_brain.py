@@ -114,10 +114,10 @@ def findings_of_split_brain(looks: Sequence[NodeReport]) -> list[Finding]:
 
 
 def advice_in_split_brain(looks: Sequence[NodeReport]) -> str:
-    """Return a caution that replaces all advice to start, stop or replace a node, or "" if there is no sign of split brain.
+    """Return a caution to show instead of advice to start, stop or replace a node, or "" if there is no sign of split brain.
 
-    The usual advice is dangerous in a split brain. Starting a voter can revive an outdated cluster, and stopping a node can stop
-    the only node that works.
+    The usual advice is dangerous in a split brain. Starting a voter can revive an outdated cluster, and a node that the operator
+    stops may be the only one that works.
     """
     if findings_of_split_brain(looks):
         return "see the check `cluster` below before you start, stop or replace a node"
@@ -155,7 +155,7 @@ def _order(cluster: _Cluster) -> tuple[bool, bool, int, str, str]:
 def _nodes(cluster: _Cluster, others: Sequence[_Cluster]) -> list[_Node]:
     """Return the nodes to list for `cluster`: those that have responded, and its remaining members.
 
-    A member is left out if its machine now runs a node of one of the `others`.
+    A remaining member is left out if its machine now runs a node of one of the `others`.
     """
     other_looks = [look for other in others for look in other.looks]
     other_names = {look.name for look in other_looks}
@@ -272,7 +272,8 @@ def _related_to(cluster: _Cluster, clusters: Sequence[_Cluster]) -> list[_Cluste
 def _choice(clusters: Sequence[_Cluster]) -> Iterator[str]:
     """Yield the instructions for keeping each of the clusters and stopping the others.
 
-    There are no instructions for a cluster if keeping it would mean stopping the only cluster that works.
+    There are no instructions for a cluster that has no majority, or if keeping it would mean stopping the only cluster that
+    works.
     """
     for kept in clusters:
         others = _related_to(kept, clusters) or [other for other in clusters if other is not kept]
