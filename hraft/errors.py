@@ -1,4 +1,4 @@
-"""The exceptions of hraft. Each docstring states whether the caller may retry.
+"""The exceptions of hraft. Many of the docstrings state whether the caller may retry.
 
 Violated invariants are not included. They are bugs (`hraft.raft.invariants.InvariantBroken`) and stop the node.
 """
@@ -42,8 +42,8 @@ class HraftError(Exception):
 def format_error(error: BaseException | None) -> str:
     """Return an error message for operators.
 
-    For an OSError, the message contains the file name and advice. For exceptions of other libraries, it contains the exception
-    type, because their messages are often unclear without it.
+    For an OSError, the message contains the file name and advice, where these are known. For exceptions of other libraries, it
+    contains the exception type, because their messages are often unclear without it.
     """
     if isinstance(error, OSError) and error.strerror:
         where = f"{error.filename}: " if error.filename is not None else ""

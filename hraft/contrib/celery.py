@@ -49,7 +49,8 @@ _FAILURE_PAUSE_SECONDS = 1.0
 _REFUSAL_PAUSE_SECONDS = 10.0
 #: A warning is logged if the stored time of a task's last run is more than this far in the future.
 _CLOCK_DIFFERENCE_SECONDS = 60
-#: The number of changes in one transaction. A transaction can have 128 operations, and the fencing check needs some of them.
+#: The maximum number of changes in one transaction. A transaction can have 128 operations, and the fencing check needs some of
+#: them.
 _OPERATIONS_COUNT = 100
 #: How often the elected beat rereads the stored times of the last runs. A quick restore from a backup can bring back older times
 #: without ending the beat's leadership.
@@ -268,8 +269,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         key, now = self._key(entry), entry.default_now()
         known = self._known_runs.get(key)
         if stored is None:
-            # Store when the entry's first interval begins. Otherwise each newly elected beat would restart the interval, and a
-            # daily task might never become due.
+            # Store the start time of the entry's first interval. Otherwise each newly elected beat would restart the interval,
+            # and a daily task might never become due.
             first_at = dict(self.app.conf.beat_schedule.get(entry.name, {})).get("last_run_at")
             entry.last_run_at = first_at if first_at and not (known and known.total_run_count) else now
             return True

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from hashlib import sha256
 
-#: The maximum length of a key part. In UTF-8, it takes at most 800 bytes, which leaves room in the key for a prefix.
+#: The maximum number of characters in a key part. In UTF-8, they take at most 800 bytes, which leaves room in the key for a
+#: prefix.
 _CHARACTERS_COUNT = 200
 _DIGEST_CHARACTERS_COUNT = 64
 

@@ -23,7 +23,7 @@ INVALID, NOT_FOUND, DENIED, EXHAUSTED, PRECONDITION, OUT_OF_RANGE, UNIMPLEMENTED
 )
 #: The gRPC status code that etcd uses for lock and election errors.
 UNKNOWN: Final = 2
-#: The HTTP status and reason phrase for each gRPC status code.
+#: The HTTP status and reason phrase for each gRPC status code that hraft uses.
 STATUS: Final = {
     UNKNOWN: (500, "Internal Server Error"),
     INVALID: (400, "Bad Request"),
@@ -37,7 +37,7 @@ STATUS: Final = {
     UNAVAILABLE: (503, "Service Unavailable"),
     UNAUTHENTICATED: (401, "Unauthorized"),
 }
-#: The gRPC status code and etcd message for each error code with which the key-value store rejects a request.
+#: The gRPC status code and etcd message for the key-value store's rejections that etcd also has, by hraft error code.
 REFUSALS: Final = {
     "lease_not_found": (NOT_FOUND, "etcdserver: requested lease not found"),
     "key_not_found": (INVALID, "etcdserver: key not found"),
@@ -53,8 +53,8 @@ READS_TOO_MUCH: Final = (
 #: transaction, `hraft.etcd.transactions` replaces a branch that contains such a failed read by a put with the matching id. If
 #: that branch runs, the store rejects the unknown lease, and `error_of` translates the id back into the error.
 FAILING_LEASES: Final = {REFUSALS["compacted"]: 2**63 - 2, REFUSALS["bad_revision"]: 2**63 - 3, READS_TOO_MUCH: 2**63 - 4}
-#: The gRPC status code for each hraft error code that reports a limit that etcd does not have. For these errors, clients get
-#: hraft's own message, which names the limit.
+#: The gRPC status code for some errors that etcd does not have, by hraft error code. Most of them report a limit of the node. For
+#: these errors, clients get hraft's own message, which names the limit.
 _LIMITS: Final = {
     "too_many_watchers": EXHAUSTED,
     **dict.fromkeys(("too_many_logins", "logins_busy", "memory_full", "outcome_unknown", "too_slow"), UNAVAILABLE),
@@ -70,8 +70,10 @@ _PROBLEMS: Final = {
 def error_of(error: BaseException) -> EtcdError | None:
     """Translate an exception into the error that etcd clients expect. Return None if the exception is unexpected.
 
-    Every error that may be temporary gets the code UNAVAILABLE, because clients retry only errors with that code. On most other
+    Errors that may be over in a moment get the code UNAVAILABLE, because clients retry only errors with that code. On most other
     errors, Patroni (a PostgreSQL failover manager that uses etcd) stops its PostgreSQL primary.
+
+    A full disk and too many watchers get EXHAUSTED, although these conditions can pass, too.
     """
     if isinstance(error, EtcdError):
         return error

@@ -75,7 +75,7 @@ class KeepAliveStream(LongLivedStream):
         error = error_in(response)
         if error is None:
             self._send(response.body)
-        elif error.code == NOT_FOUND:  # The lease has ended. etcd reports that as a response without a TTL, not as an error.
+        elif error.code == NOT_FOUND:  # The lease does not exist. etcd reports that as a response without a TTL, not as an error.
             lease = decode(LeaseRequest, message).id
             self._send(framed(encode(LeaseResponse(self._server.service.header(), lease))))
         else:

@@ -31,8 +31,8 @@ class OwnWrites:
 
     def __init__(self) -> None:
         #: The (revision, cluster id) of the last write, for each group of clusters that stem from the same data. A thread adds
-        #: its write to the set, and then removes all but the newest write. With a plain variable, a slow thread could overwrite a
-        #: newer write with its own.
+        #: its write to the set, and then removes all but the newest write of that group. With a plain variable, a slow thread
+        #: could overwrite a newer write with its own.
         self._writes: set[tuple[int, str]] = set()
         #: The (cluster id, revision) that `check` has most recently accepted. The client may use that cluster, although its last
         #: write went to a different one.

@@ -91,7 +91,7 @@ class Probes:
         return self.heard_at.get(url, -inf) > since
 
     def has_reached(self, url: str, since: float) -> bool:
-        """Return whether `url` has responded to a probe that was sent at or after the time `since`."""
+        """Return whether the latest probe of `url` was sent at or after `since`, and got a response that is not a refusal."""
         probe = self._latest.get(url)
         return probe is not None and probe.began_at >= since and probe.wins_at < inf
 
@@ -148,13 +148,15 @@ class Probes:
     def check_watches(self, url: str, since: float) -> None:
         """Move the watches away from the node at `url`, unless a probe shows that the node is merely slow.
 
-        Call this when a request that was sent to the node at the time `since` has timed out. The check runs in the background.
+        Call this when a request that was sent to the node at the time `since` has timed out, and a retry has got a quick
+        response. The check runs in the background.
         """
 
         async def check() -> None:
             if (seconds := since + _WATCH_SECONDS - probe.began_at) > 0 and not is_reached:
                 await self._send(probe, seconds)
-            # The watches stay only if the probe got a slow response. They reconnect even if the node responded quickly, because
+            # Leave the watches alone if the probe got a slow response, or found the node at its connection limit. Otherwise,
+            # those that have received nothing after `since` reconnect. They do so even if the node responded quickly, because
             # their connections may have been dropped silently, and new connections do a fast node no harm.
             for watched_url, leave in () if probe.is_slow else self.watches.copy().values():
                 if watched_url == url:
@@ -198,8 +200,8 @@ class Wait:
     """Decides how long one attempt keeps waiting for the first byte of its response.
 
     The driver calls `more_seconds` when the response becomes late, and again after each extension. Each of these calls may send a
-    health probe to another node, and checks the probes sent so far. The attempt is abandoned when a probe shows a more responsive
-    node, when a duplicate of the request (the hedge) succeeds, or at the deadline.
+    health probe, and checks the probes sent so far. The attempt is abandoned when a probe shows a more responsive node, when the
+    attempt's own node refuses a probe, when a duplicate of the request (the hedge) succeeds, or at the deadline.
     """
 
     __slots__ = (
@@ -315,7 +317,8 @@ class Wait:
     def _probe_if_due(self, now: float, due_at: float) -> None:
         """Send the next health probe if it is due.
 
-        The other nodes are probed one after another. After them, the attempt's own node is probed over a separate connection.
+        Normally, the other nodes are probed one after another. After them, the attempt's own node is probed over a separate
+        connection.
         """
         own, endpoints = self._own, self._probes.endpoints
         may_stay = self._is_background and not self._request.is_streamed

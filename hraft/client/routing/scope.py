@@ -2,8 +2,8 @@
 
 The client owns the root scope. Each lease, lock acquisition, job, observer, watch and mirror has a child scope. The rules are:
 
-1. Until a child scope gets its first response, its calls fail early when all endpoints refuse connections, because the endpoints
-   may be wrong. After the first response, its calls keep retrying through an outage.
+1. Until a child scope gets its first response, its calls by default fail early when all endpoints refuse connections, because
+   the endpoints may be wrong. After the first response, its calls keep retrying through an outage, until `Scope.timeout_at`.
 2. Ending a scope also ends its children, and interrupts their pauses and running requests.
 3. A scope ends with a reason, which is an exception. The first reason is kept, and all waiters in the scope get it as their
    error.
@@ -25,7 +25,7 @@ from hraft.client.errors import ClientError, Closed
 from hraft.client.routing.event_log import EventLog
 from hraft.client.routing.timeouts import pause_seconds
 
-#: A call fails if all endpoints have refused connections for this time, which is enough for the restart of a node.
+#: By default, a call fails if all endpoints have refused connections for this long, which is enough for the restart of a node.
 CLIENT_REFUSED_SECONDS = 3.0
 
 # The reasons for which a scope can end. Only copies of these exceptions are raised, so that the shared instances never hold a
@@ -87,7 +87,7 @@ class Scope:
         return min(self._refused_seconds, inf if self.driver.seconds() < self.timeout_at else CLIENT_REFUSED_SECONDS)
 
     def responded(self) -> None:
-        """Record that a node has responded to a call in this scope. From now on, calls in a child scope wait out outages."""
+        """Record that a node has responded to a call in this scope. If it is a child scope, its calls now wait out outages."""
         if self._parent is not None:
             self._refused_seconds = inf
 

@@ -209,7 +209,10 @@ _all: set[ref[Sessions]] = set()
 
 
 def _after_fork() -> None:
-    """Give each client a new session in a forked child. In the parent's session, its writes would be taken for retries."""
+    """Give each client a new session in a forked child.
+
+    If the child kept the parent's session, the cluster would take the child's writes for retries of the parent's writes.
+    """
     for reference in _all.copy():
         if (sessions := reference()) is not None:
             sessions._session = _Session()

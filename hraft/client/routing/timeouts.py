@@ -23,10 +23,10 @@ _SECONDS_PER_BYTE = 1 / (256 * 1024)
 CLIENT_SHORTEST_ATTEMPT_SECONDS = 0.5
 CLIENT_RETRY_FIRST_SECONDS = 0.05
 CLIENT_RETRY_LAST_SECONDS = 1.0
-#: The backoff for a node at its connection limit stops growing after this many passes over the nodes.
+#: The backoff for a node at its limit of connections or watches stops growing after this many passes over the nodes.
 _BUSY_ROUNDS_COUNT = 4
-#: Close to the deadline of a call, an attempt may use only this fraction of its time if no node responds at all. The rest is left
-#: for further attempts; see `Timeouts.abandon_time`.
+#: Close to the deadline of a foreground call, an attempt may use only this fraction of its time if no node responds at all. The
+#: rest is left for further attempts; see `Timeouts.abandon_time`.
 _PATIENT_SHARE = 0.35
 
 
@@ -138,7 +138,7 @@ def pause_seconds(rounds_count: int, chance: float) -> float:
 
 
 def busy_pause_seconds(asked_seconds: float, rounds_count: int, remaining_seconds: float, chance: float) -> float:
-    """Return the backoff, in seconds, after a node at its connection limit has asked for a pause of `asked_seconds`.
+    """Return the backoff, in seconds, after a node at its connection or watch limit has asked to wait `asked_seconds`.
 
     The backoff grows with `rounds_count`, the number of unsuccessful passes over the nodes, but is capped to leave time for more
     attempts.

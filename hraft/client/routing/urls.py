@@ -10,7 +10,7 @@ from hraft.net.addresses import check_no_user, check_not_only_port, parse_addres
 
 
 def default_endpoints() -> str:
-    """Return the value of HRAFT_ENDPOINTS or, if it is not set, the URL of a local node with default options."""
+    """Return the environment variable HRAFT_ENDPOINTS or, if it is unset or empty, the default URL of a local node."""
     return os.environ.get("HRAFT_ENDPOINTS") or "http://localhost:11000"
 
 

@@ -1,7 +1,7 @@
 """Conversion between JSON or URLs and the client's values. docs/http-api.md defines the format.
 
-Unknown JSON fields are ignored, so that older clients work with newer nodes. An invalid response raises BadResponse. Functions
-with a `key` argument also raise BadResponse if the response names a different key.
+Unknown JSON fields are ignored, so that older clients work with newer nodes. An invalid response raises BadResponse. The decoding
+functions with a `key` argument also raise BadResponse if the response names a different key.
 """
 
 from __future__ import annotations
@@ -206,7 +206,7 @@ def read_object(body: bytes) -> dict[str, Any]:
 
 
 def _check_key(named: bytes, key: bytes | None) -> None:
-    """Raise BadResponse if the key that a response has `named` differs from the requested `key`. None skips the check."""
+    """Raise BadResponse if `named`, the key in a response, is not the requested `key`. Do nothing if `key` is None."""
     if named != key and key is not None:
         wanted, found = (each[:80].decode("utf-8", "backslashreplace") for each in (key, named))
         raise BadResponse(f"the response for the key {wanted!r} is about {found!r}; check the proxies in front of the nodes")

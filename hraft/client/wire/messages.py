@@ -38,8 +38,8 @@ class Request(Struct, frozen=True):
     cluster: str | None = None
     #: Whether the request only renews leases. A node serves such requests even at its connection limit.
     is_renewal: bool = False
-    #: Whether this is a hedged read: if the response is late, a copy of the request is sent to another node. Background lease
-    #: renewals are hedged in the same way.
+    #: Whether this is a hedged read: if the response is late and a retry could miss the deadline, a copy of the request is sent
+    #: in parallel. Background lease renewals are hedged in the same way.
     is_hedged: bool = False
 
 
