@@ -142,7 +142,7 @@ class Session:
         self.user = user
         self.password_file = password_file
         self.token_file = token_file
-        #: How long to wait for a response from one node.
+        #: How long to wait for a response from one node. Only `run_blocking` applies this timeout.
         self.node_timeout_seconds = limits.CLIENT_TIMEOUT_SECONDS
         #: After waiting this long for a response, the command prints which node is unresponsive.
         self.silence_seconds = 1.0
@@ -282,7 +282,7 @@ def _ending_at_signals() -> Iterator[None]:
 
 
 def terminating_signals() -> list[int]:
-    """Return the signals that end a process, except for those that a crash causes."""
+    """Return the signals that end a process, except for SIGKILL, SIGPIPE and those that a crash causes."""
     others = ("KILL", "STOP", "TSTP", "TTIN", "TTOU", "CONT", "CHLD", "URG", "WINCH", "INFO", "PIPE")
     defects = ("SEGV", "BUS", "FPE", "ILL", "ABRT", "TRAP", "SYS", "EMT")
     excluded = {getattr(signal, f"SIG{name}", None) for name in (*others, *defects)}
@@ -302,9 +302,9 @@ def bytes_of(text: str) -> bytes:
 
 
 def offline(function: Callable[..., None]) -> Callable[..., None]:
-    """Decorate a subcommand that works on local files, so that its errors become one line on stderr and an exit code.
+    """Decorate a subcommand that can work on local files, to turn its errors into one line on stderr and an exit code.
 
-    An unusable data directory is such an error.
+    This covers HraftError and OSError, as raised for an unusable data directory, for example.
     """
 
     @wraps(function)

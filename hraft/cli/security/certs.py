@@ -197,8 +197,9 @@ def _issue(
     # the constraints of the CAs above it.
     roots = tuple(crypto.X509.from_cryptography(each) for each in authority.chain if each.subject == issuers[-1].subject)
     usages = [usage for usage in (SERVER, CLIENT) if is_for(certificate, usage)]
-    # Verify only the uses (server, client) that the CA allows. The exception is a renewal by a different CA: it is verified for
-    # all uses, because only a change of CA could take a working use away from the certificate.
+    # Verify only those of the certificate's uses (server, client) that the CA allows, or all of them if it allows none. A renewal
+    # by a different CA is always verified for all of them, because only a change of CA could take a working use away from the
+    # certificate.
     if old_issuer in (None, signer.subject):
         usages = [usage for usage in usages if is_for(signer, usage)] or usages
     for usage in usages or (SERVER, CLIENT):

@@ -26,8 +26,8 @@ from hraft.kv.ranges import prefix_end
 
 #: The most keys in one batch. A batch is one transaction, with two comparisons for each key: its value and its lease.
 _KEYS_COUNT: Final = limits.TRANSACTION_OPERATIONS_COUNT // 2
-#: The most bytes of keys and values in one batch. It is far below the request size limit, because the transaction contains each
-#: key or value up to three times, and JSON can need six bytes to escape one byte.
+#: The most bytes of keys and values in a batch of several keys. This limit is far below the request size limit, because the
+#: transaction contains each key or value up to three times, and JSON can need six bytes to escape one byte.
 _BATCH_BYTES: Final = 120 * 1024
 #: The most keys that `delete_in_parts` selects for one range deletion. It is a fifth of the node's limit, which leaves room for
 #: keys that other clients add to the range in the meantime.
@@ -67,8 +67,8 @@ class Tally:
 def reporting(session: Session, keys_count: int, verb: str = "write", participle: str = "written") -> Iterator[Tally]:
     """Yield a `Tally` in which the block counts its progress, and report that progress if the block is interrupted.
 
-    An error becomes PartlyWritten if any key may have changed, and otherwise propagates unchanged. After a signal, the progress
-    is printed to stderr.
+    A HraftError or OSError becomes PartlyWritten if any key may have changed, and otherwise propagates unchanged. After a signal,
+    the progress is printed to stderr.
     """
     tally = Tally(keys_count, verb, participle)
     try:
@@ -194,7 +194,7 @@ async def delete_in_parts(session: Session, client: Client, prefix: bytes) -> tu
     """Delete all keys with a prefix, page by page in a single pass.
 
     Return the number of deleted keys and the last revision. An error is raised as PartlyWritten if any key may have been deleted
-    before it.
+    before it. After a signal, the number of deleted keys is printed.
     """
     page = await client.get_many(prefix, limit=_PART_KEYS_COUNT, keys_only=True)
     revision = page.revision
@@ -206,8 +206,8 @@ async def delete_in_parts(session: Session, client: Client, prefix: bytes) -> tu
             while page.pairs:
                 tally.pending_count = len(page.pairs)
                 last = page.pairs[-1].key
-                # The range end is exclusive, and may be no longer than a key. So a key of maximum length cannot take another NUL
-                # byte.
+                # The range end is exclusive, so append a NUL byte to the last key. If that would exceed the size limit for keys,
+                # which also applies to a range end, use `prefix_end` instead.
                 end = last + b"\0" if len(last) < limits.KEY_BYTES else prefix_end(last)
                 result = await client.delete_range(page.pairs[0].key, end)
                 revision = result.revision
@@ -245,7 +245,7 @@ async def first_with_value(client: Client, keys: Sequence[bytes]) -> bytes | Non
 
 
 async def check_permissions(session: Session, client: Client, puts: Sequence[Put]) -> None:
-    """Raise Forbidden unless the user may write all keys.
+    """Raise Forbidden unless the user may write all keys in `puts`. Without credentials or a certificate, check nothing.
 
     Nothing is written: the puts are sent in a transaction's `otherwise` branch, which never runs, but the node checks the
     permissions for both branches.

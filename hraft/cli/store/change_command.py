@@ -1,7 +1,7 @@
 """Implements `hraft watch KEY -- COMMAND`, which runs COMMAND for each change of the watched keys.
 
 It is meant to run as a service. So it follows the keys with a mirror (the client's local copy of a prefix), which survives
-cluster outages and restores from a backup.
+cluster outages and restores from a backup. Only --since uses a plain watch instead.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ def run_for_changes(
     processes.check_program(command)
     if key == b"":
         raise click.UsageError("KEY must not be empty; to watch all keys, pass --prefix ''")
-    # Turn off the session's message about an unresponsive node, which is printed only once. The client's log is printed instead,
-    # and reports every outage.
+    # Turn off the session's message about an unresponsive node, which is printed only once. The client's log is printed instead
+    # (except with --json), and reports every outage.
     session.silence_seconds = TIMEOUT_MAX / 2
     runs = ChangeCommand(command, changes_limit, is_reload)
 
@@ -149,7 +149,7 @@ class ChangeCommand:
         return self.exit_code
 
     def stop(self) -> None:
-        """Terminate the command and its child processes if it is running, and start no further runs."""
+        """Terminate the command (on Linux, with its descendants) if it is running, and start no further runs."""
         with self._changed:
             self._is_stopped = True
             self._changed.notify_all()

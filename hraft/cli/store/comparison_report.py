@@ -53,7 +53,7 @@ class ComparisonReport:
         return reasons
 
     def changed_inputs(self) -> dict[str, str]:
-        """Map each key that may have caused an error to a description of how its stored value differs from the file."""
+        """Map each key that may have caused an error to a description of how the model's input differs from the file."""
         causes = (cause for causes in self._comparison.wrong.values() for cause in causes)
         return {self._key(cause.path): self._inputs(cause) for cause in causes}
 
@@ -61,7 +61,8 @@ class ComparisonReport:
         """Yield (key, warning) for each documented difference between the file and the store that may affect the settings.
 
         `doubts` maps each key whose type is ambiguous to the explanation from `SettingsReader`. `from_defaults` lists the keys
-        that are missing from the file and take their value from a model's default instance.
+        that are missing from the file and take their value from a model's default instance. A changed input whose effect could
+        not be compared also gets a warning.
         """
         comparison = self._comparison
         documented = {

@@ -7,8 +7,8 @@ from the keys, and one from the file with the model's library (such as pydantic 
 
 Some differences are documented in the manual, such as `false` in a `bool | str` field, and these cause only a warning. Validators
 may compute other fields from such a value, which then differ too. To tell these follow-on differences from real ones, a third
-instance is built from the file with the documented differences applied. Each difference between that instance and the one from
-the keys is an error.
+instance is built from the file with the documented differences applied. Each difference in value between that instance and the
+one from the keys is an error.
 """
 
 from __future__ import annotations
@@ -90,8 +90,8 @@ def compare(
 
     Return None if the model's library cannot build an instance directly from the file.
 
-    `doubts` lists the keys whose type cannot be inferred from their stored text. `timestamps` lists the keys that are an unquoted
-    date or time in a YAML file.
+    `doubts` lists the keys whose type cannot be inferred from their stored text. `timestamps` lists the keys whose value is or
+    contains an unquoted date or time in a YAML file.
     """
     document = conversion.document
     if _has_flat_names(parsed, document):

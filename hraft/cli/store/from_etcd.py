@@ -120,7 +120,8 @@ class _Copy:
             revision = await etcd.revision()
             if revision != contents.revision:
                 # Jump more than `QUIET_REVISIONS_COUNT` revisions past etcd. The copy lacks etcd's latest changes. After a
-                # smaller jump, hraft would let a watch resume from one of those etcd revisions, as if its key had not changed.
+                # smaller jump, hraft could let an etcd watch of a single key resume from one of those etcd revisions, as if its
+                # key had not changed.
                 await self._raise_revision(revision + limits.QUIET_REVISIONS_COUNT + 1)
                 changes = f"etcd has changed during the copy, from revision {contents.revision} to {revision}"
                 print_error(f"hraft: warning: {changes}; these changes were not copied")
@@ -150,7 +151,8 @@ class _Copy:
         """Write the keys in the order in which etcd created them.
 
         An earlier run of the command may have copied some keys already. The oldest keys are updated in place, as far as they
-        exist in the right order. Any other key that exists is deleted and created again, so that it gets a new create revision.
+        exist in the right order. Any other of etcd's keys that already exists in hraft is deleted and created again, so that it
+        gets a new create revision.
         """
         created = await self._create_revisions("comparing")
         count = self._ordered_count(created)

@@ -89,10 +89,10 @@ def import_keys(
     that hold a period, the last runs of Celery beat, and counters under `LIMITS:` for rate limits that are too long for a ttl. If
     such a key is really a setting, change it with `put` or `del`.
 
-    If another client changes keys with the prefix after the check of --model or --prune, the command writes nothing, and checks
-    again. After five attempts, it exits with code 5. A large import may notice such a change only after writing. It then writes
-    what is missing, or exits with code 4. An import is large if it has more than 127 unchanged keys, or too many changes for one
-    revision.
+    If another client changes keys with the prefix after the check of --model, or attaches a lease to a key that --prune would
+    delete, the command writes nothing, and checks again. After five attempts, it exits with code 5. With --model, a large import
+    may notice such a change only after writing. It then writes what is missing, or exits with code 4. An import is large if it
+    leaves more than 127 keys with the prefix unchanged, or has too many changes for one revision.
     """
     # `cache` prints each distinct warning only once. A retried import would otherwise repeat its warnings.
     warn = cache(partial(_warn, session))
@@ -282,7 +282,7 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
     except ValueError as error:
         session.fail(HraftError(str(error)))
     for part in parts:
-        # A file with non-ASCII characters has only one part, so this warns at most once.
+        # This warns at most once: with `RECODES_OUTPUT`, JSON is written in ASCII, and the other formats have only one part.
         if RECODES_OUTPUT and not part.isascii():
             warn("before version 7.4, `>` in PowerShell damages characters outside of ASCII; --format json has none")
         session.printing.raw(part)

@@ -4,7 +4,7 @@ Normally each entry of a table gets its own key, which can lose information. If 
 `dict[str, Any]`, a mirror reads every entry as a string. A mirror also reads separate keys in byte order, not in the file's
 order. A JSON object keeps both the types and the order.
 
-Nested models always keep separate keys, because JSON would replace their default instance.
+Nested models keep separate keys, because JSON would replace their default instance.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ class Table(NonString):
 def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, trial: _Trial) -> dict[bytes, bytes]:
     """Return the file's keys, with one JSON `Table` in place of each mapping whose entries would lose their types.
 
-    All keys include `prefix`. `trial` validates a set of keys against the model.
+    A mapping keeps its separate keys if `_tables` leaves it out, or if the model rejects its JSON. All keys include `prefix`.
+    `trial` validates a set of keys against the model.
     """
     result = dict(values)
     nested = {key: value.path for key, value in values.items() if isinstance(value, Typed) and len(value.path) > 1}
@@ -73,7 +74,7 @@ def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, trial: _Tria
 def with_tables_at(values: Mapping[bytes, bytes], prefix: bytes, paths: Collection[_Path]) -> dict[bytes, bytes]:
     """Return the file's keys, with a JSON `Table` in place of the mapping at each of `paths`.
 
-    A mapping that is too large for one key keeps its separate keys.
+    A mapping keeps its separate keys if it is too large for one key, or if the file uses its key for something else.
     """
     result = dict(values)
     for depth in sorted(set(map(len, paths)), reverse=True):
@@ -127,7 +128,7 @@ def _tables(values: Mapping[bytes, bytes], paths: Mapping[bytes, _Path]) -> dict
 
 
 def _with_times_as_text(value: Any) -> Any:
-    """Return `value` with dates and times converted to ISO 8601 strings, as they would be stored in separate keys."""
+    """Return `value` with dates and times outside of lists as ISO 8601 strings, as they would be stored in separate keys."""
     if isinstance(value, dict):
         return {name: _with_times_as_text(inner) for name, inner in value.items()}
     return value.isoformat() if isinstance(value, date | time) else value

@@ -275,8 +275,8 @@ def watch(
     With a COMMAND, the watch waits indefinitely for unreachable nodes. With --count or --since, it does so only once it has
     started. After a restore from a backup, it runs the command for the keys that differ; with --since, it fails instead.
 
-    The watch continues if the command fails. SIGTERM and Ctrl-C also end a running command and its children, with SIGKILL after 5
-    seconds. In a systemd unit, set `SuccessExitStatus=143`, which is the exit code after SIGTERM.
+    The watch continues if the command fails. SIGTERM and Ctrl-C also end a running command and, on Linux, its children, with
+    SIGKILL after 5 seconds. In a systemd unit, set `SuccessExitStatus=143`, which is the exit code after SIGTERM.
     """
     if prefix is not None and key is not None:
         command, key = (key, *command), None

@@ -133,7 +133,8 @@ class Variables:
         self._taken: set[_Line] = set()
         #: The lines that the model ignores because their value is empty, by the key that each would set.
         self._placeholders: dict[str, _Line] = {}
-        #: The lines that are not imported, by the key that each was probably meant to set.
+        #: The lines that are not imported although they match or resemble a field, by the key that each was probably meant to
+        #: set.
         self._left_out: dict[str, _Line] = {}
         #: The value that pydantic's own sources read from the file, for the path of each key.
         self._expected: dict[Path, object] = {}
@@ -258,8 +259,9 @@ class Variables:
             return
         start, found = self._top.option("env_prefix"), self._top.read({line.name: line.text})
         is_strict = pydantic_config(self._reader.model).get("extra") == "forbid"
-        # Decide whether the line is meant for this model, because other programs may share the file. It is if its name has a
-        # slash or the model's `env_prefix`. It also is if the model forbids extra values and has read no line of the file.
+        # Decide whether the line is meant for this model, because other programs may share the file. A line counts as the model's
+        # if its name has a slash or the model's `env_prefix`. Every line counts if the model forbids extra values and has read no
+        # line of the file.
         is_own = "/" in line.name or line.name.lower().startswith(start.lower()) or (is_strict and not self._taken)
         if is_field and (is_own or found is None) and self._lines.get(key) not in self._taken:
             self._warn(f"{line} sets {quoted(key)}, although pydantic alone would ignore or refuse this line")

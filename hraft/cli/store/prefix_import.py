@@ -41,8 +41,8 @@ class Plan(NamedTuple):
     changes: list[tuple[str, Put]]
     deletions: list[bytes]
     guards: list[Comparison]
-    #: Whether `guards` detect every concurrent change that matters. It is False if the prefix has more keys than one transaction
-    #: can compare.
+    #: Whether `guards` detect every concurrent change that matters. It is False only with --model: if the prefix has too many
+    #: keys to compare, or the plan needs more guards than one transaction allows.
     is_guarded: bool
 
 
@@ -91,8 +91,8 @@ class PrefixImport:
         others = [pair for pair in pairs if pair.key not in self._values]
         marks = [pair.key for pair in others if pair.lease is None and is_checkpoint(pair.key, pair.value)]
         spared = {*marks, *(pair.key for pair in others if pair.lease is not None)}
-        # Do not prune a non-empty key that is an empty placeholder line in the .env file. Its real value may have been set by
-        # hand.
+        # Do not prune a key that has a value in the store if the .env file has an empty placeholder line for it. The real value
+        # may have been set by hand.
         if self._model is not None:
             spared |= {pair.key for pair in others if pair.value and self._model.has_placeholder_for(pair.key)}
         replaced = replaced_keys_of(self._values)
@@ -124,8 +124,8 @@ class PrefixImport:
     async def write(self, client: Client, on_change: OnChange) -> tuple[int, int]:
         """Execute the import, and return the number of written keys and the number of deleted keys.
 
-        If the transaction's guards cannot rule out a concurrent change, the prefix is read and validated again after the write.
-        Raises Forbidden or WrongKeys like `plan`, and PartlyWritten if a key may have changed before an error.
+        With --model, if the transaction's guards cannot rule out a concurrent change, the prefix is read and validated again
+        after the write. Raises Forbidden or WrongKeys like `plan`, and PartlyWritten if a key may have changed before an error.
         """
         changed: set[str | bytes] = set()
         deleted_count = 0

@@ -17,7 +17,11 @@ from hraft.errors import HraftError
 
 
 async def read_prefix(session: Session, client: Client, prefix: bytes, work: str, warn: Warn) -> tuple[list[KeyValue], int]:
-    """Return all keys with a prefix, and the revision at which they were read. `work` is "export" or "import", for messages."""
+    """Return all keys with a prefix, and the revision at which they were read. `work` is "export" or "import", for messages.
+
+    Nodes of hraft 0.2 cannot read several pages at one revision. If the revisions differ, warn, and return that of the first
+    page.
+    """
     found: list[KeyValue] = []
     page = first = await client.get_many(prefix)
     is_mixed = False

@@ -22,9 +22,10 @@ _READ_COUNT: Final = 100
 
 
 async def warn_of_shadowed_keys(client: Client, values: Mapping[bytes, bytes], prefix: bytes, warn: Warn) -> None:
-    """Warn about each setting that is a single key in the store but separate keys in the file, or the other way round.
+    """Warn about settings that are a single key in the store but separate keys in the file, or the other way round.
 
-    For example, the file sets `db/port` while the store has a value at `db`. `values` holds the file's keys, with `prefix`.
+    For example, the file sets `db/port` while the store has a value at `db`. The opposite case is detected only where the file
+    has null or an empty table. `values` holds the file's keys, with `prefix`.
     """
 
     def keys_above(key: bytes) -> Iterator[bytes]:

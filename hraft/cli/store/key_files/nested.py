@@ -58,7 +58,7 @@ class Timestamp(str):
 def parsed_document(values: Collection[bytes]) -> dict[str, Any] | None:
     """Rebuild the parsed file from which these values were imported, with ordinary Python types.
 
-    Return None if the file format has no types, such as CSV or .env.
+    Return None if any value is not `Typed`, as in a CSV or .env file, or if an integer is too long for Python.
     """
     document = {}
     for value in values:

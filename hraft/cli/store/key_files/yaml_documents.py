@@ -146,7 +146,7 @@ class _Composer:
         return self._lines[mark.line] if mark.line < len(self._lines) else ""
 
     def _check_indicators(self, tokens: Iterator[Any]) -> None:
-        """Add a warning for each anchor or `?` that is not followed by a space, as in `&an:chor` and `{?name: 1}`.
+        """Add a warning for each anchor or `?` that runs directly into other text, as in `&an:chor` and `{?name: 1}`.
 
         YAML parsers disagree about where such a token ends.
         """
