@@ -65,10 +65,11 @@ PARSED_BYTES = 1024
 AHEAD_BYTES = 4096
 #: How much data is sent for one stream before the next stream is served.
 PORTION_BYTES = 64 * 1024
-#: The most portions of PORTION_BYTES that are sent in one event loop iteration.
+#: The most portions of PORTION_BYTES that one connection sends in a row, before other clients are served.
 PORTIONS_COUNT = 64
 #: Flood protection: a connection is closed if it sends more than this many no-op frames within IDLE_FRAMES_SECONDS. No-op frames
-#: are those that only need an acknowledgement, and those that cancel a request immediately.
+#: are those that cancel a request immediately, empty DATA frames that do not end their stream, and control frames such as PING if
+#: no part of a response was sent since the previous control frame.
 IDLE_FRAMES_COUNT = 1_000
 IDLE_FRAMES_SECONDS = 10.0
 #: Cancelling a request within this time, and before its response has begun, counts against IDLE_FRAMES_COUNT. Any other
@@ -107,7 +108,7 @@ class Receiver(Protocol):
         """Resume producing response data, because the client has caught up."""
 
     def stopping(self) -> None:
-        """End a streaming response, because the node is stopping."""
+        """End a streaming response, because the connection is about to close, for example when the node stops."""
 
     def closed(self) -> None:
         """Clean up after the stream has finished, was cancelled, or has lost its connection. Called exactly once."""
@@ -214,7 +215,7 @@ class Http2Stream:
         return self.receiver is not None and self.receiver.is_busy
 
     def forget_user(self) -> None:
-        """Reset `sender` to unauthenticated, so that the next request on this stream has to authenticate again."""
+        """If authentication is on, stop counting this stream as an authenticated user's, until a request on it logs in."""
         self.sender.is_user = not self._connection.has_logins
 
     def set_reading(self, is_reading: bool) -> None:
@@ -367,7 +368,7 @@ class Http2Connection(protocol.Protocol):
 
     @property
     def is_busy_for_user(self) -> bool:
-        """Whether a call of an authenticated user is being answered."""
+        """Whether a call of an authenticated user is being answered. If authentication is off, any call counts."""
         return any(stream.sender.is_user and stream.is_busy for stream in self._streams.values())
 
     def _note_use(self, standing: ConnectionPriority, is_user: bool) -> None:
@@ -390,7 +391,11 @@ class Http2Connection(protocol.Protocol):
         """Do nothing: HTTP/2 connections only exist once the node serves its full API, so there is no API to switch to."""
 
     def finish(self, is_fresh: bool) -> None:
-        """Close after the responses to the current requests, because the node is stopping."""
+        """Close the connection after the responses to the current requests.
+
+        This is called when the node stops or was removed from its cluster, and when the time is up for a guest (a connection
+        accepted beyond the connection limit).
+        """
         if self._is_finishing or self._is_closing:
             return
         self._is_finishing = True
@@ -616,8 +621,8 @@ class Http2Connection(protocol.Protocol):
                 has_time = not self._ready or self._clock.seconds() < until_seconds
             if sent_bytes:
                 self._has_progressed = True
-                # Sending data shows that a call has succeeded, because error responses have no data. If a stream stays open after
-                # its response, it may be renewing a lease, so the connection gets the highest priority.
+                # Sending data shows that a call has succeeded, because error responses have no data. Any stream that is still
+                # open may be one that renews a lease, so a user's connection with an open stream gets the highest priority.
                 self._note_use(HOLDING if self._streams else SERVED, is_for_user)
             send(self.transport, self._h2.data_to_send())
         if self._ready and not self._is_full and self._later is None:
@@ -628,7 +633,7 @@ class Http2Connection(protocol.Protocol):
         self._close_if_finished()
 
     def _send_portion(self, stream: Http2Stream) -> int:
-        """Send as much of a stream's response as flow control allows, up to PORTION_BYTES. Return the bytes sent."""
+        """Send a stream's response until flow control blocks it or PORTION_BYTES are reached. Return the bytes sent."""
         if stream.receiver is None:
             return 0
         h2, number, sent_bytes = self._h2, stream.number, 0
@@ -763,8 +768,8 @@ class Http2Connection(protocol.Protocol):
 
 
 def _close_all(streams: dict[int, Http2Stream]) -> Steps[None]:
-    # Close the newest stream first. If these calls are queued for a lock, closing the oldest would wake the next call in the
-    # queue, which is about to be closed as well.
+    # Close the newest stream first. If the streams carry calls that are queued for a lock, closing the oldest would wake the next
+    # call in the queue, which is about to be closed as well.
     while streams:
         streams.popitem()[1].close()
         if streams:

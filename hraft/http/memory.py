@@ -15,7 +15,8 @@ from hraft.http.problems import ETCD_ERROR, NOT_DONE, UNKNOWN, Problem, retry_la
 
 #: The limit on the total size of the buffers of all clients.
 CONNECTIONS_BYTES = 256 * 1024 * 1024
-#: The buffers of a connection do not count against the total limit as long as they are no larger than this.
+#: The buffers of a connection do not count against the total limit as long as they are no larger than this. For incomplete
+#: requests, the allowance can be lower: see `MemoryBudget.uncounted_bytes`.
 UNCOUNTED_BYTES = 64 * 1024
 #: The most memory that uncounted incomplete requests may use on all connections together. With many connections, the allowance of
 #: each connection shrinks below UNCOUNTED_BYTES to stay within this total.
@@ -30,7 +31,8 @@ class MemoryBudget:
         self.used_bytes = 0
         #: An incomplete request of up to this size does not count against `limit_bytes`.
         self.uncounted_bytes = UNCOUNTED_BYTES
-        #: The size of the buffers of each owner, such as a connection. Buffers of up to UNCOUNTED_BYTES are not listed.
+        #: The size of the buffers of each owner, such as a connection. Buffers that are too small to count against the limit (see
+        #: UNCOUNTED_BYTES) are not listed.
         self.held: dict[Hashable, int] = {}
         #: The number of open HTTP/2 streams that exceed their connection's own quota, and so use the quota of the whole node.
         self.shared_streams_count = 0

@@ -15,8 +15,8 @@ CONTENT_TYPE: Final = b"application/problem+json"
 #: Supported authentication schemes (RFC 7617, RFC 6750).
 CHALLENGE: Final = 'Basic realm="hraft", charset="UTF-8", Bearer realm="hraft"'
 
-#: The `error` member, in etcd's format, of errors that can occur on any path. It makes etcd clients try another node. Without
-#: this member, Patroni (an etcd client) would stop PostgreSQL.
+#: The `error` member, in etcd's format, of 503 errors that do not depend on the request's path. It makes etcd clients try another
+#: node. Without this member, Patroni (an etcd client) would stop PostgreSQL.
 ETCD_ERROR: Final = {"grpc_code": 14, "message": "etcdserver: server stopped"}
 
 #: Value of Retry-After: most temporary errors, such as a missing leader, end within about this time.

@@ -41,9 +41,9 @@ _ANY_BEGINNING: Final = re.compile(rb"([\w-]{1,40}) ([^ ?\r\n]{0,1024})")
 #: meaning does not depend on the request line.
 _ANY_LINE: Final = b"POST / HTTP/1.1\r\n"
 _CHUNKED_HEAD: Final = _ANY_LINE + b"Transfer-Encoding: chunked\r\n\r\n"
-#: Finds the value of the Idempotency-Key header. That value is all that differs between the header blocks of a client's writes,
-#: so the header cache ignores it. The pattern does not match if the header is the first in the block, is spelled differently, or
-#: continues on the next line.
+#: Finds the value of the Idempotency-Key header. That value changes with each write of a client, even if all other headers stay
+#: the same, so the header cache ignores it. The pattern does not match if the header is the first in the block, is spelled
+#: differently, or continues on the next line.
 _IDEMPOTENCY_KEY: Final = re.compile(rb"\n[Ii]dempotency-[Kk]ey: ([0-9]+/[0-9]+)\r\n(?![ \t])")
 _CLUSTER: Final = CLUSTER.lower()
 
@@ -67,8 +67,8 @@ class RequestParser:
     """Buffers the input of one connection and parses it into requests. It does no I/O, so tests can simply feed it bytes.
 
     Clients send nearly the same headers in each request. A header block that llhttp has accepted is cached under its exact bytes,
-    including the final empty line, and is not parsed again. A block that differs only in the value of Idempotency-Key also hits
-    the cache.
+    including the final empty line, and is not parsed again (`_remember` has the exceptions). A block that differs only in the
+    value of Idempotency-Key also hits the cache.
     """
 
     def __init__(self) -> None:
@@ -158,7 +158,7 @@ class RequestParser:
         return len(self.unread) + len(self._body)
 
     def check_cluster(self, cluster: bytes) -> None:
-        """From now on, refuse requests whose X-Hraft-Cluster header differs from `cluster`. If it is empty, accept all."""
+        """From now on, refuse requests with an X-Hraft-Cluster header other than `cluster`, unless `cluster` is empty."""
         self._cluster = cluster
         self._known.clear()
 

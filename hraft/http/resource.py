@@ -74,7 +74,7 @@ def new_app() -> Klein:
 class ApiResource(KleinResource):
     """Serves an application whose endpoints take a Request, return a Response or a Deferred of one, and never fail.
 
-    - `cluster` is sent in the X-Hraft-Cluster header of each response.
+    - `cluster` is sent in the X-Hraft-Cluster header of each response, unless `cluster` is empty.
     - `memory` limits the data that is buffered for slow clients.
     - `refused` is called with the request and the response whenever the server refuses a request without calling an endpoint.
     - `may_wait` returns whether a request can block indefinitely, for example while it waits for a lock.
@@ -99,7 +99,8 @@ class ApiResource(KleinResource):
         self._methods = {method.encode(): method for rule in app.url_map.iter_rules() for method in rule.methods or ()}
         urls = {rule.rule for rule in app.url_map.iter_rules()}
         starts = sorted(url.partition("<path:")[0] for url in urls if "<path:" in url)
-        #: Path prefixes, such as /key/, below which a single URL rule matches everything. `match` caches one result per prefix.
+        #: Path prefixes, such as /key/, below which a single URL rule matches everything. `match` caches one result for each
+        #: prefix and method.
         self._leaves = [start.encode() for start in starts if sum(url.startswith(start) for url in urls) == 1]
 
     def match(self, method: bytes, path: bytes) -> tuple[str, Any]:

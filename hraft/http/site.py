@@ -44,10 +44,10 @@ _log = Logger()
 class HttpSite(ServerFactory):
     """The HTTP server factory. It serves at most `connections_count` clients at a time.
 
-    At that limit, a new client replaces an idle connection. If no connection can be replaced, the new client becomes a *guest*:
-    it may send one request, which is refused unless it matches the patterns in `admission`, as a lease renewal does. The first
-    bytes of a gRPC connection do not show whether it will renew a lease, so a limited number of gRPC guests may stay for a
-    moment.
+    At that limit, a new client replaces an idle connection. If no connection can be replaced, the new client becomes a *guest*,
+    or is refused if there are too many guests. A guest may send one request, which is refused unless it matches the patterns in
+    `admission`, as a lease renewal does. The first bytes of a gRPC connection do not show whether it will renew a lease, so a
+    limited number of gRPC guests may stay for a moment.
 
     `api` answers all requests until `serve` replaces it.
     """
@@ -198,7 +198,7 @@ class HttpSite(ServerFactory):
             )
 
     def _make_room(self) -> bool:
-        """Close an idle connection to make room for a new one. Return False if no connection may be closed."""
+        """Close a connection, normally an idle one, to make room for a new one. Return False if none may be closed."""
         connection = self._idle.replaceable(self.clock.seconds(), self.admission.has_logins)
         if connection is not None:
             connection.refuse(_too_many(self.connections_limit))

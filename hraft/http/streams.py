@@ -40,8 +40,8 @@ class StreamedResponse(Protocol):
     is_chunked: bool
     #: Called when the response has ended or the client has disconnected.
     when_ended: Callable[[], object] | None
-    #: Set when the user has lost the permission for this response; a call of `abort` follows. In the meantime nothing is sent,
-    #: not even the end of the response.
+    #: Set when the user who requested this response was changed or removed, and so may have lost the permission for it. A call of
+    #: `abort` follows. In the meantime nothing is sent, not even the end of the response.
     is_revoked: bool = False
 
     def register(self, producer: IPushProducer) -> None:

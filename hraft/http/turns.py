@@ -103,7 +103,7 @@ class Scheduler(TimeBudget):
 
 
 class Renewals(Scheduler):
-    """Schedules lease renewals. They have their own queue and time budget, so they never wait behind other requests."""
+    """Schedules HTTP/1 lease renewals. They have their own queue and time budget, so they never wait behind other requests."""
 
     def __init__(self, clock: IReactorTime) -> None:
         super().__init__(clock, RENEWALS_TURN_SECONDS)
@@ -143,6 +143,7 @@ class Renewals(Scheduler):
 # Log entries are applied in order. If 64 clients each wrote 1,000 keys at the same moment, a small write behind them would wait
 # until all 64,000 keys were applied. To prevent that, requests with large bodies wait for each other in a queue. A small request
 # then waits only for the large requests in progress: a single one, or several that fit within LARGE_REQUESTS_MICROSECONDS.
+# A batch as a whole, and a request that may block indefinitely, bypass the queue (see `hraft.web.api`).
 
 #: Bodies of at least this size are large.
 LARGE_BODY_BYTES = 1024

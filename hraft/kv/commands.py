@@ -69,9 +69,9 @@ class Put(msgspec.Struct, frozen=True):
     With `ignore_value`, the key keeps its current value. With `ignore_lease`, it keeps its current lease. In both cases, the key
     must exist.
 
-    `only_live` is set only when the command is decoded from the log. It affects such a put if the key's lease has ended, but the
-    key has not been deleted yet. If `only_live` is true, the key counts as missing. If it is false, the put succeeds, and the key
-    stays without the ended lease.
+    `only_live` is set only when the command is decoded from the log. It affects a put with `ignore_value` or `ignore_lease` if
+    the key's lease has ended, but the key has not been deleted yet. If `only_live` is true, the key counts as missing. If it is
+    false, the put succeeds, and the key stays without the ended lease.
 
     With `ttl_seconds`, the key is attached to a new lease that belongs to `owner`. That lease ends when it expires or has no keys
     left. Puts in one transaction share a lease if they have the same time to live. At feature level 1, all puts with a time to
@@ -92,8 +92,8 @@ class Put(msgspec.Struct, frozen=True):
 class Increment(msgspec.Struct, frozen=True):
     """Add `amount` to the integer that is stored in `key` (see `hraft.kv.counters`).
 
-    A key that is missing, or whose lease has ended, counts as 0. The key keeps its lease. If the key has no lease, `ttl_seconds`
-    applies as in a `Put`. The result has the same form as the result of a `Put`, and also contains the sum.
+    A key that is missing, or whose lease has ended, counts as 0. The key keeps a lease that has not ended. If the key has no such
+    lease, `ttl_seconds` applies as in a `Put`. The result has the same form as the result of a `Put`, and also contains the sum.
     """
 
     key: bytes
@@ -491,7 +491,8 @@ Simple: TypeAlias = (
     | RemoveUser
 )
 
-#: The minimum feature level (see `hraft.feature_level`) for each command that hraft 0.1 does not support.
+#: The minimum feature level (see `hraft.feature_level`) for each command type that hraft 0.1 does not support. The level of a
+#: transaction depends on its operations: see `level_of`.
 _LEVELS: Final[dict[type, int]] = {SetUser: 1, RemoveUser: 1, RenewLease: 2, AdvanceTime: 2, RaiseRevision: 2}
 
 

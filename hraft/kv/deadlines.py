@@ -3,8 +3,8 @@
 The store has no clock. Its time is the value in the last `AdvanceTime` command, which the leader writes to the log (see
 `hraft.server.key_expiry`). So the store's time is the same on all nodes and after a restart.
 
-A put command contains no timestamp. The deadline of its key is therefore 0 until the next `AdvanceTime`, and the TTL counts from
-the time in that command. This way, a key never expires too early.
+A put command contains no timestamp. The deadline of its key is therefore 0 until a following `AdvanceTime`, normally the next
+one, starts the countdown. The TTL counts from the time in that command. This way, a key never expires too early.
 """
 
 from __future__ import annotations

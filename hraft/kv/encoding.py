@@ -59,6 +59,6 @@ def optional(text: Text, base64: Base64) -> bytes | None:
 
 
 def _is_shorter_in_base64(data: bytes) -> bool:
-    """Return whether JSON escaping would lengthen `data` by more than a third, which is the overhead of base64."""
+    """Return whether JSON's six-byte escapes would lengthen `data` by more than a third, which is the overhead of base64."""
     escaped_count = len(data) - len(data.translate(None, _ESCAPED))
     return escaped_count * 5 > len(data) // 3

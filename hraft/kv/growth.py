@@ -17,10 +17,12 @@ def most_growth_bytes(line: bytes) -> int:
 
 
 def may_grow(store: KeyValueStore, line: bytes) -> bool:
-    """Return whether an encoded command may create a key, lengthen a value, or add a time to live to a key.
+    """Return whether an encoded command may create a key, lengthen a value, or add a time to live to a key without a lease.
 
-    All branches of a transaction are considered. An increment that only adds a digit to an existing counter does not count as
-    growth. Raise BadCommand if the command cannot be decoded.
+    All branches of a transaction are considered. An increment counts as lengthening a value only if its amount has more digits
+    than the value has bytes. So a counter may gain a digit even if the result is False.
+
+    Raise BadCommand if the command cannot be decoded.
     """
     for key, value, ttl_seconds in _writes(decode_command(line)):
         record = store.get(key)

@@ -36,7 +36,7 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
     `keys` is used as a set. `owner` is the user who created the lease, or "" without authentication.
 
     `ends_without_keys` is true if a put with a time to live (TTL) created the lease. Such a TTL lease ends when a command leaves
-    it without keys, or when the store's time passes `deadline_ms`.
+    it without keys, or when it expires. From feature level 2 on, it expires when the store's time passes `deadline_ms`.
     """
 
     ttl_seconds: int
@@ -72,8 +72,8 @@ class Leases:
         self._ended_ids = SortedList()
         #: The number of keys that still have to be deleted because their lease has ended.
         self.ended_keys_count = 0
-        #: The ids of the leases in `_expiring` that have lost their last key during the current command. Such a lease ends only
-        #: after the command, because the same command may still attach another key to it.
+        #: The ids of the leases in `_expiring` that have lost their last key during the current command. From feature level 2 on,
+        #: such a lease ends only after the command, because the same command may still attach another key to it.
         self.emptied: list[int] = []
         #: Maps each key that refers to a nonexistent lease to that lease id. Only earlier releases, and clusters at feature level
         #: 1, leave such keys behind.
@@ -81,7 +81,8 @@ class Leases:
         #: The most recent lease id if it is higher than the index of the log entry that created the lease, and otherwise 0. Ids
         #: normally equal that index, but they run ahead when one entry creates several leases.
         self.ahead_id = 0
-        #: How many times a lease was granted, renewed or ended since this object was created.
+        #: How many times a lease was created, ended or renewed through `renew` since this object was created.
+        #: `KeyValueStore.use_feature_level` also increments this counter.
         self.changes_count = 0
 
     def __len__(self) -> int:
@@ -195,7 +196,7 @@ class Leases:
             self.changes_count += 1
 
     def advance(self, time: AdvanceTime) -> None:
-        """Set the store's time, and start the countdown of new and renewed TTL leases from this time."""
+        """Set the store's time, and start the countdown of up to `_STARTED_COUNT` new or renewed TTL leases from this time."""
         self.deadlines.advance(time)
         for lease in self.deadlines.unstarted(_STARTED_COUNT):
             self._set_deadline(lease, time.time_ms + self._expiring[lease].ttl_seconds * 1000)

@@ -6,8 +6,10 @@ the client retries the write. If the result has expired, the retry is rejected; 
 The number and the size of the stored results are limited. Only applied commands trigger expiry, so all nodes expire the same
 sessions and results.
 
-When a limit is exceeded, the user who consumes the most is affected first: that user's least recently used session is closed, or
-results are dropped from that user's largest sessions. So a user with many sessions or large results does not affect other users.
+When the number of sessions or their total size exceeds its limit, the user who consumes the most is affected first. With too many
+sessions, one of that user's sessions is closed: one that has had no write, or else the least recently used. With too large a
+size, results are dropped from that user's largest sessions. So a user with many sessions or large results does not affect other
+users.
 """
 
 from __future__ import annotations
