@@ -69,9 +69,10 @@ class _Job:
 class CooperativeScheduler(TimeBudget):
     """Runs generators (`Steps`) as jobs, for a limited time in each turn (event loop iteration).
 
-    Jobs run in the order of their arrival. A job begins in the queue of short jobs, and moves to the queue of large jobs after
-    `SHORT_STEPS_COUNT` steps. In each turn, each queue runs for about `slice_seconds`, and at least one step runs. Large jobs run
-    one after the other, so that only one large result is in memory.
+    There is a queue of short jobs and a queue of large jobs, and each runs its jobs in the order of their arrival. `start` adds a
+    job to the short queue, from which it moves to the large queue after `SHORT_STEPS_COUNT` steps. A job that `begin` runs
+    immediately is in the large queue from the start. In each turn, each queue runs for about `slice_seconds`, and at least one
+    step runs. Large jobs run one after the other, so that only one large result is in memory.
 
     Cancelling a Deferred that this class returns stops its job, and closes the generator.
     """

@@ -1,6 +1,6 @@
-"""Limits that clients, operators and applications can run into. The name of each constant ends with its unit.
+"""Limits that clients, operators and applications can run into. Units are part of the names.
 
-Every other constant is defined at the top of the module that uses it.
+Other constants are defined in the modules that use them.
 """
 
 from __future__ import annotations
@@ -85,7 +85,8 @@ DEFAULTS = StoreLimits()
 HTTP_CONNECTIONS_COUNT = 65_000
 #: A lack of memory never lowers a node's limit of HTTP connections below this number.
 HTTP_CONNECTIONS_LEAST_COUNT = 2048
-#: The maximum number of rejected connections that are not closed yet. They do not count towards HTTP_CONNECTIONS_COUNT.
+#: The maximum number of extra connections that do not count towards HTTP_CONNECTIONS_COUNT: rejected connections that are not
+#: closed yet, and connections that are admitted briefly beyond the limit (see `hraft.http.admission`).
 HTTP_REFUSED_COUNT = 128
 #: An HTTP connection without a request is closed after this time.
 IDLE_CONNECTION_TIMEOUT_SECONDS = 60.0
@@ -93,14 +94,16 @@ IDLE_CONNECTION_TIMEOUT_SECONDS = 60.0
 WATCHERS_COUNT = HTTP_CONNECTIONS_COUNT * 3 // 4
 #: The maximum number of watchers in gRPC streams, for all clients together.
 GRPC_WATCHERS_COUNT = 50_000
-#: The size of the messages that a node buffers for a watcher that has not read them yet.
+#: A node sends messages to a watcher in portions of about this size. This limits how much it buffers for a watcher that has not
+#: read its messages yet.
 WATCH_PORTION_BYTES = 64 * 1024
 #: A watcher that does not read its messages is disconnected after this time, except in etcd's API.
 WATCH_UNREAD_SECONDS = 30.0
 #: A node ends its watches when it has had no contact with a leader for this time, so that clients resume them on another node. In
 #: the etcd API, this applies only to watches whose client asks for it.
 WATCH_LEADERLESS_SECONDS = 5.0
-#: A watcher receives a progress message when there was no change for this time.
+#: A watcher receives a progress message when there was no change for this time. In the etcd API, this applies only to watches
+#: that set `progress_notify`.
 WATCH_SILENCE_SECONDS = 15.0
 #: An etcd watch of a single key may skip ahead over revisions in which its key is unchanged, but over at most this many. A larger
 #: jump in revisions may come from a restore, which can bring back an old value, so the key only appears unchanged. A restore
@@ -143,9 +146,9 @@ ENTRY_BYTES = 8 * 1024 * 1024
 SNAPSHOT_ENTRIES_COUNT = 100_000
 SNAPSHOT_LOG_BYTES = 64 * 1024 * 1024
 #: The number of log entries before a snapshot that are kept, so that followers that are slightly behind can catch up from the
-#: log.
+#: log. Fewer are kept if they are large, and more may be kept if a follower still needs them.
 KEPT_ENTRIES_COUNT = 10_000
-#: Writes are rejected when less space than this is free on the disk.
+#: Writes, except those that free space, are rejected when less space than this is free on the disk.
 DISK_RESERVE_BYTES = 64 * 1024 * 1024
 
 # --- users ---------------------------------------------------------------------------------------

@@ -113,7 +113,7 @@ def check_name(name: str) -> None:
 
 #: The highest accepted scrypt parameters. A password hash that is too expensive to verify would block all logins.
 _HIGHEST_LOG_N, _HIGHEST_R, _HIGHEST_P = 17, 16, 4
-#: The memory that scrypt needs to hash a password with the highest accepted parameters.
+#: The memory limit for scrypt: about twice what it needs to hash a password with the highest accepted parameters.
 PASSWORD_HASH_BYTES: Final = 2 * 128 * 2**_HIGHEST_LOG_N * _HIGHEST_R
 
 _BASE64 = r"[A-Za-z0-9+/]{4,172}={0,2}"

@@ -127,7 +127,11 @@ def _not_handed_over(where: Endpoint, error: LookupError) -> str:
 
 
 def _bind(where: Address) -> list[socket.socket]:
-    """Bind a socket to each address of the host. If one fails, close all of them and raise PortUnusable."""
+    """Bind a socket to each address of the host, skipping addresses that this machine does not have.
+
+    If another bind fails, or if no address is left, close all sockets and raise PortUnusable. With port 0, start over if the port
+    that the system chose for the first address is in use on another address.
+    """
     bound: list[socket.socket] = []
     absent = None
     for family, (host, port, *scope) in _resolve(where):

@@ -158,7 +158,7 @@ class SecuredConnection(BufferingTLSTransport):
     # --- reading ---------------------------------------------------------------------------------
 
     def pauseProducing(self) -> None:
-        """Stop reading. The pause is postponed until the handshake is complete, because no data can be written before then."""
+        """Stop reading, but not until the handshake is complete: it needs to read, and no data can be written before it ends."""
         self._is_paused = True
         if self._is_settled:
             self.transport.pauseProducing()

@@ -40,8 +40,8 @@ class ResponseScheduler:
     def callLater(self, seconds: float, time_out: Callable[[], object]) -> _Timeout:
         """Call `time_out` after `seconds`, within the time budget of an event loop iteration.
 
-        This method lets an `ResponseScheduler` object serve as the clock for `Deferred.addTimeout`. Thousands of requests may
-        have the same deadline, and the reactor's own timers would run all their timeouts at once.
+        This method lets a `ResponseScheduler` serve as the clock for `Deferred.addTimeout`. Thousands of requests may have the
+        same deadline, and the reactor's own timers would run all their timeouts at once.
         """
         return _Timeout(self, seconds, time_out)
 

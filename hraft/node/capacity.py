@@ -54,7 +54,7 @@ class Capacity:
         self._node = node
         self._applier = applier
         self._alarms = alarms
-        #: The error text while full disks leave no majority of the voters with free space; otherwise an empty string.
+        #: On the leader, the error text while full disks leave no majority of the voters with free space. Otherwise empty.
         self.disks_reason = ""
         #: The largest size of the state machine that the quotas of a majority of the voters allow.
         self._majority_quota_bytes = sys.maxsize
@@ -204,8 +204,8 @@ class Capacity:
 class LogGrowth:
     """Applies backpressure if the in-memory log grows too much while a snapshot is being written or loaded.
 
-    The log cannot be compacted during that time. While `is_too_fast` is true, a leader rejects writes. A follower instead delays
-    saving entries to disk, so that its leader stops sending more.
+    The log cannot be compacted during that time. While `is_too_fast` is true, a leader rejects writes, except those that free
+    space. A follower instead delays saving entries to disk, so that its leader stops sending more.
     """
 
     def __init__(self, environment: Environment, node: RaftNode, applier: Applier) -> None:

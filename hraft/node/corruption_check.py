@@ -149,7 +149,7 @@ class _Round(msgspec.Struct):
     pending: set[str] = msgspec.field(default_factory=set)
 
     def is_over(self, now: float) -> bool:
-        """Return whether all members have responded, or the time limit has passed."""
+        """Return whether all members have sent their final response, or the time limit has passed."""
         limit_seconds = CHECK_LONGEST_SECONDS if self.pending else CHECK_PATIENCE_SECONDS
         return len(self.answers) == len(self.members) or now - self.began_seconds >= limit_seconds
 
@@ -185,8 +185,8 @@ class CorruptionCheck:
     def tick(self) -> None:
         """On the leader, begin, continue or end a comparison. On any member, clear the alarm once no leader reports it."""
         node, now = self._node, self._clock.seconds()
-        # The leader's log conflicts with this node's committed entries. That also raises a STATE_DIFFERS alarm, which must never
-        # be cleared, so skip the rest.
+        # Do nothing if a leader's committed entries conflict with this node's log. Such a conflict also raises a STATE_DIFFERS
+        # alarm, which must never be cleared.
         if node.contradicted_index:
             return
         if now - self._reported_seconds >= CHECK_FORGET_SECONDS:
@@ -284,8 +284,8 @@ class CorruptionCheck:
     def _set_result(self, verdict: bytes) -> None:
         """Raise or clear this node's alarm according to the leader's comparison.
 
-        `verdict` is the alarm as JSON, or empty if the states are equal. A verdict that cannot be decoded comes from a later
-        release, and is ignored.
+        `verdict` is the leader's STATE_DIFFERS alarm as JSON, or empty if the leader has no such alarm. A verdict that cannot be
+        decoded comes from a later release, and is ignored.
         """
         if not verdict:
             self._alarms.clear(STATE_DIFFERS)

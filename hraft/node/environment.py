@@ -27,7 +27,8 @@ class RunInThread(Protocol):
 class Environment(msgspec.Struct, frozen=True, kw_only=True):
     """A node's dependencies and settings: clock, storage, transport, worker threads and random source.
 
-    A node has no other source of time, randomness or I/O, so the simulator can replace all of them.
+    Except for its log messages and dashboard events, a node has no other source of time, randomness or I/O, so the simulator can
+    replace all of them.
     """
 
     clock: IReactorTime
@@ -35,7 +36,7 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     cluster_id: str
     #: The address (host:port) at which this node serves other nodes.
     raft_address: str
-    #: The address (host:port) at which this node serves clients.
+    #: The address (host:port or https://host:port) at which this node serves clients.
     http_address: str
     storage: Storage
     transport: Transport

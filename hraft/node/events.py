@@ -76,7 +76,7 @@ class EventLog:
         self.history = EventHistory()
         #: The number of elections in which this node was a candidate.
         self.elections_count = 0
-        #: How often the leader has changed.
+        #: How often the leader has changed. The first leader, and the same leader in a new term, also count as changes.
         self.leader_changes_count = 0
 
     # --- starting and stopping -------------------------------------------------------------------
@@ -278,7 +278,7 @@ class EventLog:
     # --- alarms ----------------------------------------------------------------------------------
 
     def alarmed(self, kind: str, members: tuple[str, ...], detail: str, advice: str) -> None:
-        """Log a new alarm."""
+        """Log an alarm that is new or has changed."""
         self.history.add(ALARM, f"{kind}: {detail}")
         _log.critical(
             "{node}: alarm {alarm}: {detail}; {advice} (docs/errors.md#{alarm})",

@@ -56,7 +56,8 @@ class Forwarder:
         self._codec = codec
         self._when_applied = when_applied
         self._heartbeat_interval_ticks = environment.timing.heartbeat_interval_ticks
-        #: The requests that await a response, by request number. Each value is (term in which it was sent, its Deferred).
+        #: The commands, read index requests and questions that await a response, by request number. Each value is (term in which
+        #: it was sent, its Deferred).
         self._unanswered: dict[int, tuple[int, Deferred[Any]]] = {}
         self._last_number = 0
         #: The term of the last applied entry.
@@ -107,7 +108,7 @@ class Forwarder:
         return self._ask(request)
 
     def tick(self, applied_term: int) -> None:
-        """Cancel the requests that still wait for a leader that has been replaced.
+        """Cancel the requests of `propose`, `read_index` and `question` that still wait for a leader that has been replaced.
 
         `applied_term` is the term of the last applied entry. The leader of an earlier term may have lost power or its network,
         and may never respond. In case it is still alive, it gets one heartbeat interval to send its last responses.

@@ -76,7 +76,8 @@ ADVICE: Final[dict[AlarmKind, str]] = {
 class Alarm(msgspec.Struct, frozen=True):
     """A problem that needs an operator's attention. The alarm stays active for as long as the problem lasts.
 
-    `since_seconds` is the time at which the alarm began, on this node's clock.
+    `since_seconds` is the time at which this node raised the alarm or first received it from another member, on this node's
+    clock.
     """
 
     kind: AlarmKind
@@ -85,7 +86,7 @@ class Alarm(msgspec.Struct, frozen=True):
     since_seconds: float = 0.0
     #: Only for `state_differs`: the log index at which the members' states were compared.
     index: int | None = None
-    #: Only for `state_differs`: the state hash of each member.
+    #: Only for `state_differs`: the state hash of each member that supplied one.
     hashes: dict[str, str] = msgspec.field(default_factory=dict)
 
 
@@ -173,9 +174,10 @@ class ReadinessInputs(msgspec.Struct, frozen=True):
     status: NodeStatus
     #: The leader, if it is known and a member.
     leader_id: str | None
-    #: How many seconds out of date this node's state may be; None if it has not been up to date since startup.
+    #: How many seconds out of date this node's state may be; None if it has not been up to date since startup. On a follower, the
+    #: real age may be higher by up to an election timeout.
     age_seconds: float | None
-    #: Whether a leader has sent a message within the last election timeout.
+    #: Whether this node is the leader, or had contact with a leader within the last election timeout.
     has_leader_contact: bool
     election_timeout_ticks: int
     alarms: Alarms
@@ -252,7 +254,11 @@ def _disk(facts: ReadinessInputs) -> Check:
 
 
 def _state(facts: ReadinessInputs) -> Check:
-    """Check the result of the state hash comparison. The check fails only if this node's state differs from the majority's."""
+    """Check the result of the state hash comparison. The check fails only if a STATE_DIFFERS alarm names this node.
+
+    The alarm names the members whose hash differs from the majority's, or all compared members if no hash has a majority. A node
+    also names itself if a leader's committed entries conflict with its log.
+    """
     differs = facts.alarms.get(STATE_DIFFERS)
     is_suspect = differs is not None and facts.status.node_id in differs.members
     return Check("state", not is_suspect, differs.detail if differs is not None and is_suspect else "as compared")
@@ -298,7 +304,7 @@ class DiskSpace:
             self._looking.stop()
 
     def set_full(self, reason: str | None) -> None:
-        """Record that a write has failed for lack of space, with its reason. None means that writes succeed again."""
+        """Record why a log write has failed for lack of disk space or file descriptors. None means that writes succeed again."""
         self._full_reason = reason
         self._update()
 
