@@ -1,7 +1,7 @@
 """Keeps the names of earlier releases working, with a DeprecationWarning that gives the current name.
 
-`find_spec` and `find_name` provide removed modules and their contents. Current classes use `OldName`, `old_arguments` and `lost`
-to provide their old attributes, arguments and methods.
+`find_spec` provides removed modules, and `find_name` provides the old names in removed and current modules. Current classes use
+`OldName`, `old_arguments` and `lost` to provide their old attributes, arguments and methods.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class _Loader:
 
 
 def find_name(module: str, name: str) -> Any:
-    """Return the current object for `name` of the removed `module`, with a DeprecationWarning. Raises AttributeError."""
+    """Return the object that `module` had under the old `name`, with a DeprecationWarning. Raises AttributeError."""
     moved = _NAMES.get(name)
     if moved is None and not name.startswith("_"):
         places = (f"hraft.{each}" for each in _MODULES.get(module.removeprefix("hraft."), ()))

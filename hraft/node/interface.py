@@ -113,7 +113,7 @@ class Quota(msgspec.Struct, frozen=True):
 
     limit_bytes: int
     size_bytes: Callable[[Any], int]
-    #: Returns the most bytes by which a command can grow the state machine. It is called for every command.
+    #: Returns an upper bound on the bytes by which a command grows the state machine. The leader calls it for every command.
     most_growth_bytes: Callable[[bytes], int]
     #: `may_grow(state_machine, command)` returns whether the command may make the state machine larger.
     may_grow: Callable[[Any, bytes], bool]
@@ -128,7 +128,7 @@ class BackgroundChecks(msgspec.Struct, frozen=True):
     check_interval_seconds: float | None = None
     #: This node's hraft release. Only members with the same release compare their states.
     release: str = ""
-    #: While less disk space than this is free, the node accepts only commands for which `frees_room` returns true.
+    #: While less disk space than this is free on a leader, it accepts only commands for which `frees_room` returns true.
     disk_reserve_bytes: int = 0
     #: Measures the disk. It blocks, and may raise OSError.
     disk_use: Callable[[], DiskUse] | None = None
@@ -137,7 +137,8 @@ class BackgroundChecks(msgspec.Struct, frozen=True):
     reap_after_seconds: float | None = None
     quota: Quota | None = None
     needed_log_bytes: int = NEEDED_BYTES
-    #: Writes are held back once the log has grown by this much while a snapshot is being written or loaded.
+    #: Once the log has grown by this much while a snapshot is being written or loaded, a follower delays saving entries, and a
+    #: leader accepts only commands for which `frees_room` returns true.
     log_growth_bytes: int | None = None
     #: A snapshot that is due because of the log's size is postponed until the log is as large as the state (as measured by
     #: `quota`), or has reached this size.

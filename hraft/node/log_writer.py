@@ -17,7 +17,7 @@ from hraft.node.events import EventLog
 from hraft.raft.types import Save
 from hraft.storage.files import OutOfDescriptors
 
-#: For a save of up to this many entries, the reactor thread blocks briefly for the result, to avoid a thread switch.
+#: For a disk write of up to this many log entries, the reactor thread may block briefly for the writer thread's result.
 SMALL_SAVE_ENTRIES_COUNT = 2
 STORAGE_RETRY_SECONDS = 1.0
 

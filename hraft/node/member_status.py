@@ -119,7 +119,7 @@ class StatusExchange:
     def request(self) -> None:
         """On a follower, report this node's alarms to the leader, and request the status of all members.
 
-        Do nothing if a request is already in flight.
+        Do nothing if a request is already in flight, or if no leader is known.
         """
         leader_id = self._node.known_leader_id
         if self._is_requesting or leader_id is None or self._node.role is Role.LEADER:
@@ -152,8 +152,8 @@ class StatusExchange:
     def tick(self) -> None:
         """Exchange alarms with the leader while there are any, and discard expired reports of other members.
 
-        A follower reports at a fixed interval, and also at once after an election or a change of its alarms. The leader raises an
-        alarm here if members have lost data.
+        A follower reports at a fixed interval, and also at once after an election or when one of its alarms begins or ends. The
+        leader raises an alarm here if members have lost data.
         """
         now, alarms = self._clock.seconds(), self._alarms
         self._report_lost_data(now)

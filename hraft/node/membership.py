@@ -62,7 +62,8 @@ class _Joiner:
 class JoinRequests:
     """Adds nodes to the cluster while this node is the leader.
 
-    The leader connects back to each joining node, adds it as a learner, and waits until it has become a voter (Section 4.2.1).
+    The leader connects back to each joining node, adds it as a learner, and waits until it has become a voter (Section 4.2.1),
+    unless the node has asked to remain a learner.
 
     Invalid requests are rejected before the configuration changes. A mistyped address, a node of another cluster, or a second
     node with the same id must never endanger the quorum.
@@ -112,7 +113,7 @@ class JoinRequests:
         return dialling
 
     def check(self) -> None:
-        """Answer the join requests whose outcome is now known. Called after a commit or a change of this node's role."""
+        """Answer the join requests whose outcome is now known, because of a commit or a change of this node's role."""
         if not self.pending:
             return
         leads = self._node.role is Role.LEADER
@@ -330,8 +331,8 @@ def _check(node_id: str, address: str) -> None:
 
 _T = TypeVar("_T")
 
-#: For how many election timeouts a temporarily refused membership change is retried. Such a refusal occurs while a new leader has
-#: not had contact with all nodes yet, or while an earlier change is uncommitted.
+#: For how many election timeouts a temporarily refused membership change is retried. Such a refusal occurs, for example, while a
+#: new leader has not had contact with all nodes yet, or while an earlier change is uncommitted.
 _ELECTION_TIMEOUTS_COUNT = 2
 
 
@@ -356,7 +357,7 @@ class MembershipChanges:
         self._timeout_seconds = self._tries_count * timing.tick_seconds
 
     async def change(self, request: ForwardChange) -> ChangeOutcome:
-        """Make a membership change and wait until it is committed.
+        """Make a membership change and wait until it is committed, or transfer leadership and wait for the new leader.
 
         The request may identify the member by its name or by its id. The result contains the name.
 
@@ -521,7 +522,7 @@ class DeadMemberRemoval:
         self._refusals: dict[str, str] = {}
 
     def tick(self) -> None:
-        """Remove the member that has been unresponsive the longest, if it has reached the --reap-after limit."""
+        """Try to remove the member that has been unresponsive the longest, if it has reached the --reap-after limit."""
         if self._after_seconds is None or self._node.role is not Role.LEADER:
             return
         now = self._clock.seconds()
@@ -582,7 +583,10 @@ class RemovedMembers:
         self._ticks_left: dict[str, int] = {}
 
     def removal_index(self, node_id: str) -> int | None:
-        """Return the index of the log entry that removed a node, or None if no such entry has been applied."""
+        """Return the index of the log entry that removed a node, or None if no such entry has been applied.
+
+        If a snapshot covers that entry, return the snapshot's index instead.
+        """
         if node_id not in self._applier.configuration.removed:
             return None
         return self._node.state.configurations.removal_index(node_id)

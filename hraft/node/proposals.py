@@ -33,7 +33,7 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
 class _Proposal(msgspec.Struct, frozen=True):
     entry_id: EntryId
     deadline: float
-    #: Fires with the result. If the client cancels it, it has fired early, but the entry may still be committed.
+    #: Fires with the result. If the client cancels the write, `deferred.called` is true, but the entry may still be committed.
     deferred: Deferred[Applied]
 
 

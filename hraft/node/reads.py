@@ -40,8 +40,9 @@ class _Read(msgspec.Struct, frozen=True):
 class PendingReads:
     """Linearizable reads in progress.
 
-    Each read waits in two stages. First, a majority confirms the leader, whose commit index becomes the read index. Then this
-    node must apply its log up to the read index.
+    A read waits in up to two stages. First, a majority confirms the leader, whose commit index becomes the read index. Then this
+    node must apply its log up to the read index. `at` skips the first stage, and a read that the leader confirms for a follower
+    skips the second.
     """
 
     def __init__(

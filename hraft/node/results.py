@@ -96,11 +96,11 @@ def _is_same(result: Any, decoded: Any) -> bool:
 
 
 def _kept(result: Any) -> Any:
-    """Return a deep copy of a result, or the result itself if it is immutable or cannot be copied.
+    """Return a deep copy of a result, or the result itself if it is a frozen struct or cannot be copied.
 
-    A state machine may return its own mutable collections, which the next entry would change.
+    The copy is needed because a state machine may return its own mutable collections, which the next entry would change.
     """
-    # All results of the key-value store are frozen structs.
+    # Do not copy a frozen struct. This covers all results of the key-value store.
     if isinstance(result, msgspec.Struct) and result.__struct_config__.frozen:
         return result
     try:

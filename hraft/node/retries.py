@@ -68,7 +68,7 @@ class LeaderReachability:
 
 
 class Retries:
-    """Retries the failed requests of this node's clients as soon as a new leader can be reached.
+    """Retries client requests that were certainly not executed, as soon as a new leader can be reached.
 
     A request is also retried after each election timeout, even if the leader has not changed. This covers a leader that rejects
     requests only briefly, for example during a leadership transfer.
@@ -90,10 +90,10 @@ class Retries:
     def again(
         self, failure: Failure, deadline: float, late: type[HraftError], attempt: Callable[..., Deferred[_T]], *arguments: Any
     ) -> Deferred[_T]:
-        """Retry a failed request by calling `attempt(*arguments)` until it succeeds or `deadline` passes.
+        """Retry a failed request by calling `attempt(*arguments)` until `deadline`, as long as a retry is safe and may help.
 
-        This method is an errback. It passes `failure` on unchanged if a retry is unsafe or would not help. An attempt that is
-        still in progress at the deadline fails with the exception class `late`.
+        This method is an errback. It passes `failure` on unchanged if it makes no retry. An attempt that is still in progress at
+        the deadline fails with the exception class `late`.
         """
         if not failure.check(*_NOT_EXECUTED) or failure.check(*_FINAL) or len(self._waiting) >= WAITING_REQUESTS_COUNT:
             # Return the failure instead of raising it. Raising would create a reference cycle through this frame, which would
@@ -120,7 +120,10 @@ class Retries:
             await self._next_leader(deadline)
 
     def _next_leader(self, deadline: float) -> Deferred[None]:
-        """Return a Deferred that fires when a new leader can be reached, or after an election timeout, or at `deadline`."""
+        """Return a Deferred that fires when a new leader can be reached, but at the latest after an election timeout.
+
+        It also fires at `deadline`, if that comes first.
+        """
         waiting: Deferred[None] = Deferred()
         self._waiting.append(waiting)
         if len(self._waiting) == 1:
@@ -193,14 +196,16 @@ class LostCommands:
     def find(
         self, failure: Failure, command: bytes, term: int, after_index: int, deadline: float, was_leader: bool
     ) -> Deferred[NoReturn]:
-        """Handle an OutcomeUnknown failure by waiting, at most until `deadline`, for the log to show the command's outcome.
+        """Handle an OutcomeUnknown failure by waiting for the log to show the command's outcome, or for `deadline` to pass.
+
+        The deadline is checked once per election timeout, so the wait can end that much later.
 
         The returned Deferred always fails. It fails with ProposalDropped if the command was certainly not executed. Otherwise it
         fails with the original error, even if the command is in the log, because that entry could be an identical command of
         another client.
 
-        `was_leader` means that this node proposed the command itself. It then waits for at most two election timeouts: it may
-        have stepped down because of a network partition, and in that case its client should use another node.
+        `was_leader` means that this node proposed the command itself. The deadline is then at most two election timeouts away:
+        the node may have stepped down because of a network partition, and in that case its client should use another node.
         """
         if (
             not failure.check(OutcomeUnknown)

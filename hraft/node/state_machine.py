@@ -25,14 +25,14 @@ from hraft.raft.node import RaftNode
 from hraft.raft.types import Configuration, Entry, EntryId, EntryKind, Snapshot
 from hraft.time_budget import APPLY_TURN_SECONDS
 
-#: A node does not campaign for leadership while more than this many committed entries remain unapplied after an event loop
-#: iteration.
+#: A node counts as behind while more than this many committed entries remain unapplied after an event loop iteration. It then
+#: delays campaigning for a limited time, so that another voter can become the leader.
 BACKLOG_ENTRIES_COUNT = 10
 #: The most entries that are applied in one event loop iteration. APPLY_TURN_SECONDS also limits the time.
 APPLY_TURN_ENTRIES_COUNT = 2_000
 SNAPSHOT_RETRY_SECONDS = 10.0
-#: The most entries that log compaction keeps, beyond its usual limit, because a follower still needs them. For example, a
-#: follower that is receiving a snapshot also needs all entries that were written since that snapshot.
+#: The most entries that log compaction keeps because a follower still needs them, even if that exceeds its usual limit. For
+#: example, a follower that is receiving a snapshot also needs all entries that were written since that snapshot.
 NEEDED_ENTRIES_COUNT = 400_000
 
 
@@ -74,7 +74,7 @@ class Applier:
         self._next_batch: IDelayedCall | None = None
         #: A snapshot from the leader that must replace the state machine before `queue` is applied, or None.
         self._restore: Snapshot | None = None
-        #: Whether the file of that snapshot is installed on disk, so that it can be loaded.
+        #: Whether the file of the snapshot `_restore` is installed on disk, so that it can be loaded.
         self._is_restore_installed = False
         self.is_loading = False
         self._is_stopped = False

@@ -12,7 +12,7 @@ from hraft.raft.types import Role
 
 
 class Upgrade:
-    """On the leader, raises the cluster's feature level (the version of its command format) once all members support it.
+    """On the leader, raises the cluster's feature level (command format version) once all members support a higher one.
 
     The level is part of the cluster configuration. A release that does not support a level cannot read the entry that raises it,
     nor any later entry, whether from the leader, from a snapshot or from its own disk. So a node never silently skips a command,
@@ -52,7 +52,8 @@ class Upgrade:
             return
         try:
             node.raise_feature_level(level)
-        except (ChangeRefused, NotLeader):  # Another configuration change is in progress. The next tick retries.
+        # The configuration cannot change now, for example because another change is in progress. The next tick retries.
+        except (ChangeRefused, NotLeader):
             return
         self._events.feature_level_raised(level)
         self._wake()

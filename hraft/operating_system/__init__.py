@@ -1,4 +1,4 @@
-"""Code that differs between Linux, macOS and Windows. No other package checks which operating system it runs on.
+"""Code that differs between Linux, macOS and Windows. No other package reads `sys.platform`.
 
     files       file locks, syncs, file ownership, and the removal of open files
     network     socket options and socket errors
