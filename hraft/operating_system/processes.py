@@ -105,7 +105,7 @@ else:
         return sys.maxsize if soft == resource.RLIM_INFINITY else soft
 
     def raise_open_files_limit(wanted_count: int) -> None:
-        """Raise the limit of open files to `wanted_count`, or as far as the system allows."""
+        """Raise the limit of open files to `wanted_count`, or to a lower number if the system does not allow that many."""
         _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         count = wanted_count if hard == resource.RLIM_INFINITY else min(hard, wanted_count)
         while count > open_files_limit():

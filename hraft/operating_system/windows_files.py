@@ -60,7 +60,7 @@ def pwrite(descriptor: int, data: bytes | memoryview, offset: int) -> int:
 def listdir(path: str) -> list[str]:
     names = os.listdir(path)
     for name in names:
-        # `remove` has left this file behind, because the file is still open or because the process was killed.
+        # Delete the files that `remove` has left behind, because they were still open or because the process was killed.
         if name.endswith(_REMOVED):
             with suppress(OSError):
                 os.remove(os.path.join(path, name))

@@ -80,7 +80,10 @@ _ERRORS: dict[type[Exception], bytes] = {
 
 
 def error_to_send(error: HraftError) -> Exception:
-    """Return the exception that an AMP responder must raise so that the peer receives `error`."""
+    """Return the exception that an AMP responder must raise so that the peer receives `error`.
+
+    If the class of `error` has no AMP error code, the peer receives OutcomeUnknown instead.
+    """
     match error:
         case NotLeader():
             return _LeaderId(error.leader_id or "")

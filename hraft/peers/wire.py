@@ -154,7 +154,8 @@ _FIELD_TYPES: dict[Any, tuple[Callable[[Any], bytes], Callable[[bytes], Any]]] =
     tuple[Entry, ...]: (encode_entries, _decode_entries),
     Snapshot: (encode_snapshot, decode_snapshot),
 }
-#: The names of fields that earlier releases do not send. If such a field is missing, the decoder uses its default.
+#: The names of fields that earlier releases do not send, and whose type does not allow None. If such a field is missing, the
+#: decoder uses its default.
 _ADDED_FIELDS = {"is_behind"}
 
 

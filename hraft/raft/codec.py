@@ -119,7 +119,7 @@ def decode_entries(data: bytes) -> tuple[Entry, ...]:
 def _decode_commands(data: bytes) -> tuple[Entry, ...] | None:
     """Decode all lines in one pass, as a fast path for ASCII data that contains only valid COMMAND entries.
 
-    Return None for any other data. The caller then decodes it line by line.
+    Return None for any other data, and for data longer than `ENTRY_BYTES`. The caller then decodes it line by line.
     """
     if len(data) > ENTRY_BYTES or not data.isascii():
         return None

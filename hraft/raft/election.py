@@ -18,13 +18,17 @@ from hraft.raft.types import (
     TimeoutNow,
 )
 
-#: For this many election timeouts, a node that could not serve clients yet (`is_behind`) starts no election, so that another node
-#: can win. That is long enough for two elections, in case the first one ends in a split vote.
+#: For this many election timeouts after its last contact with a leader, a node that could not serve clients yet (`is_behind`)
+#: leaves elections to the other voters, if there are any. That is long enough for two elections, in case the first one ends in a
+#: split vote.
 _DEFER_ELECTION_TIMEOUTS_COUNT = 4
 
 
 def tick(state: RaftState) -> None:
-    """Advance the timers of a non-leader by one tick, and start a pre-vote if the election timeout has expired."""
+    """Advance the timers of a non-leader by one tick, and start a pre-vote if the election timeout has expired.
+
+    A sole voter does not wait for the timeout.
+    """
     state.ticks_since_leader += 1
     state.election_ticks += 1
     is_alone = tuple(state.configuration.voters) == (state.node_id,)
@@ -55,8 +59,9 @@ def leader_disconnected(state: RaftState) -> None:
 def may_campaign(state: RaftState) -> bool:
     """Return whether this node may start an election.
 
-    It must be a voter, its disk must not be stalled, and it must not be installing a snapshot. Also, no leader's committed
-    entries may have conflicted with its log (`contradicted_index`).
+    It must be a voter, or have been one until a configuration change that is not yet committed. Its disk must not be stalled, and
+    it must not be installing a snapshot. Also, no leader's committed entries may have conflicted with its log
+    (`contradicted_index`).
     """
     if state.contradicted_index:
         return False
@@ -64,10 +69,10 @@ def may_campaign(state: RaftState) -> bool:
 
 
 def _should_defer_election(state: RaftState) -> bool:
-    """Return whether this node should start no election yet, because its state machine is behind.
+    """Return whether this node should start no election yet, because its state machine is behind or its disk is full.
 
-    As the leader, this node could not serve clients until it has caught up. But it may be the only node with the whole log, or
-    the other nodes may be behind as well. So it waits only for a limited time, and it still votes as usual.
+    As the leader, this node could not serve clients for now. But it may be the only node with the whole log, or the other nodes
+    may be in the same condition. So it waits only for a limited time, and it still votes as usual. A sole voter does not wait.
     """
     is_replaceable = any(voter != state.node_id for voter in state.configuration.voters)
     limit_ticks = _DEFER_ELECTION_TIMEOUTS_COUNT * state.settings.election_timeout_ticks
@@ -75,7 +80,10 @@ def _should_defer_election(state: RaftState) -> bool:
 
 
 def campaign(state: RaftState) -> None:
-    """Start a pre-vote: ask the voters whether they would elect this node, without changing any term or vote (Section 9.6)."""
+    """Start a pre-vote: ask the voters whether they would elect this node, without changing any term or vote (Section 9.6).
+
+    If this node may not campaign, or should leave the election to other voters, it becomes a follower instead.
+    """
     state.reset_election_timer()
     state.leader_id = None
     if not may_campaign(state) or _should_defer_election(state):

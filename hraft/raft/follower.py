@@ -143,7 +143,7 @@ def _check_not_contradicted(state: RaftState, theirs: EntryId, leader_commit: in
 
 
 def _check_same_command(state: RaftState, theirs: Entry) -> None:
-    """Raise BadMessage if the leader's entry `theirs` differs in content from this node's entry with the same index and term.
+    """Raise BadMessage if the leader's entry `theirs` has another kind or command than the local entry of that index and term.
 
     This can happen if members that have lost data elect a second leader for the same term. Raft's consistency check does not
     detect it, because it compares only indexes and terms.
@@ -243,7 +243,7 @@ def refuse_stale(state: RaftState, leader: str, request: AppendEntries | Install
 
 
 def on_install_snapshot(state: RaftState, leader: str, request: InstallSnapshot) -> None:
-    """Install a snapshot that has been completely received from the leader.
+    """Install a snapshot that has been completely received from the leader, unless this node has committed all that it covers.
 
     If the log contains the snapshot's last entry, the entries after it are kept. Otherwise the whole log is dropped.
     """

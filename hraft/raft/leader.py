@@ -186,6 +186,9 @@ def _send_heartbeat(state: RaftState, leadership: Leadership, peer: str, progres
 
     During a snapshot transfer, `prev_log_index` is the snapshot's last entry instead. A successful response then shows that the
     snapshot is installed, even if the InstallSnapshotResponse was lost.
+
+    If the leader's log no longer has the term of that entry, or if the follower has lost data, `prev_log_index` is 0, which
+    matches every log.
     """
     is_snapshot = progress.state is ProgressState.SNAPSHOT
     prev_log_index = progress.snapshot_index if is_snapshot else progress.next_index - 1
@@ -224,7 +227,8 @@ def _send_snapshot(state: RaftState, peer: str, progress: Progress) -> None:
 def on_append_entries_response(state: RaftState, peer: str, response: AppendEntriesResponse) -> None:
     """Update a follower's progress from its response.
 
-    A response of the current term, even a rejection, also confirms this node's leadership for pending reads (Section 6.4).
+    A response of the current term, even a rejection, also confirms this node's leadership for pending reads (Section 6.4), unless
+    the follower has lost data.
     """
     leadership = state.leadership
     if leadership is None or peer not in leadership.progress:
@@ -238,8 +242,8 @@ def on_append_entries_response(state: RaftState, peer: str, response: AppendEntr
         return
     progress.is_behind = response.is_behind
     if response.prev_log_index == 0 and response.last_log_index == progress.match_index:
-        # The follower is still receiving a large message (see `follower.on_message_arriving`), and has persisted all earlier
-        # entries. Only the link is slow, so do not count the follower as stuck.
+        # A follower responds for index 0 while it is still receiving a large message (see `follower.on_message_arriving`). This
+        # follower has persisted all earlier entries, so only the link is slow. Do not count the follower as stuck.
         progress.ticks_without_progress = 0
     # Detect a follower whose disk has lost entries, for example because it was erased or restored from an old backup. The signs
     # are a log that ends before an entry that the follower acknowledged, or a voter with an empty log.
@@ -357,8 +361,8 @@ def after_event(state: RaftState, leadership: Leadership) -> None:
 def start_transfer(state: RaftState, target: str | None) -> None:
     """Start a leadership transfer to `target`. None chooses the voter with the longest log among those that could lead.
 
-    Raises NotLeader if this node is not the leader. Raises ChangeRefused if a transfer is in progress, or if the target is this
-    node, is not a voter, or could not serve clients yet.
+    Raises NotLeader if this node is not the leader. Raises ChangeRefused if a transfer is in progress, if no voter can be chosen,
+    or if the target is this node, is not a voter, or could not serve clients yet.
     """
     leadership = state.leadership
     if leadership is None:

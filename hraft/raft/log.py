@@ -102,7 +102,7 @@ class Log:
     def slice(self, first_index: int, entries_count: int, size_bytes: int) -> tuple[Entry, ...]:
         """Return consecutive entries from `first_index` on: at most `entries_count` entries and `size_bytes` bytes.
 
-        The first entry is returned even if it alone exceeds `size_bytes`, so that a large entry is never skipped.
+        The first entry is returned even if it alone exceeds `size_bytes`, so that a large entry can still be sent.
         """
         start = first_index - self.first_index
         if start < 0:

@@ -72,7 +72,7 @@ def promote(state: RaftState, node_id: str) -> EntryId | None:
 
 
 def raise_feature_level(state: RaftState, level: int) -> EntryId:
-    """Append a configuration with a higher feature level, which lets the members write the commands that this level adds.
+    """Append a configuration with a higher feature level, which lets the members write the data that this level adds.
 
     All members must support the level. Raises NotLeader, ChangeRefused.
     """
@@ -82,6 +82,8 @@ def raise_feature_level(state: RaftState, level: int) -> EntryId:
 
 def promote_caught_up_learner(state: RaftState, leadership: Leadership) -> None:
     """Promote one learner that has caught up with the log, if a configuration change is possible now (Section 4.2.1).
+
+    Read replicas are not promoted.
 
     First update each learner's catch-up round. A round ends when the learner has all entries that existed at its start. The
     learner has caught up if the round took no longer than an election timeout.
@@ -134,7 +136,8 @@ def _leadership(state: RaftState) -> Leadership:
 def _reason_to_wait(state: RaftState, leadership: Leadership) -> str | None:
     """Return why the configuration cannot be changed now, or None if it can.
 
-    Only one change may be uncommitted at a time, and a leader must commit an entry of its own term before it makes a change.
+    Only one change may be uncommitted at a time, and a leader must commit an entry of its own term before it makes a change. No
+    change is made during a leadership transfer.
     """
     if state.commit_index < leadership.noop_index:
         return "this leader has not yet committed an entry of its own term"

@@ -54,7 +54,8 @@ TERMS_AHEAD_COUNT = 1_000_000_000
 #: committed at once.
 _COMMITTED_ENTRIES_COUNT = 4096
 
-#: The handler for each message type. A handler is only called for messages of the node's current term.
+#: The handler for each message type except PreVote and PreVoteResponse. A handler is only called for messages of the node's
+#: current term.
 _HANDLERS: dict[type, Callable[[RaftState, str, Any], None]] = {
     AppendEntries: follower.on_append_entries,
     AppendEntriesResponse: leader.on_append_entries_response,
@@ -118,7 +119,7 @@ class RaftNode:
             election.tick(state)
 
     def step(self, envelope: Envelope) -> str | None:
-        """Handle one message from a peer. Return the reason if the message was dropped as invalid, and otherwise None.
+        """Handle one message from a peer. Return None, or the reason if the message is invalid or this node must not accept it.
 
         No message can make this method raise an exception.
         """
@@ -151,8 +152,8 @@ class RaftNode:
             return
         if isinstance(message, RequestVote) and not message.leadership_transfer and state.has_leader_contact:
             explain_vote(state, sender, message)
-            # Leader stickiness (Section 4.2.3): a node that has recently had contact with a leader ignores the vote request, and
-            # does not even adopt its term.
+            # Leader stickiness (Section 4.2.3): except in a leadership transfer, a node that has recently had contact with a
+            # leader ignores the vote request, and does not even adopt its term.
             return
         if message.term != term and not self._accept_other_term(sender, message):
             return
@@ -173,7 +174,10 @@ class RaftNode:
         return True
 
     def _refuse_stale(self, sender: str, message: Message) -> None:
-        """Reject a request from an earlier term, with a response that carries the current term. Ignore a stale response."""
+        """Reject a request from an earlier term, with a response that carries the current term.
+
+        Stale responses and a stale TimeoutNow are ignored.
+        """
         if isinstance(message, (AppendEntries, InstallSnapshot)):
             follower.refuse_stale(self.state, sender, message)
         elif isinstance(message, RequestVote):
@@ -195,7 +199,8 @@ class RaftNode:
     def compacted(self, snapshot: Snapshot, first_index: int) -> None:
         """Record that this node has written `snapshot` to disk, and drop the log entries before `first_index`.
 
-        The call is ignored if the node already has a snapshot that is at least as recent.
+        Entries that the snapshot does not cover, or that are not yet persisted, are kept. The call is ignored if the node already
+        has a snapshot that is at least as recent.
         """
         state = self.state
         if snapshot.index <= state.snapshot_index:
@@ -208,9 +213,9 @@ class RaftNode:
     def set_behind(self, is_behind: bool) -> None:
         """Set whether this node is "behind", which means that it could not serve clients if it became the leader.
 
-        A node is behind while its state machine must still load a received snapshot or apply many committed entries, and while
-        its disk is full. Such a node lets other nodes become the leader if possible, and it is not promoted from learner to
-        voter. It still votes and acknowledges entries as usual.
+        A node is behind while its state machine must still load a received snapshot or apply many committed entries. A voter is
+        also behind while its disk is full. Such a node lets other nodes become the leader if possible, and it is not promoted
+        from learner to voter. It still votes and acknowledges entries as usual.
         """
         self.state.is_behind = is_behind
 
@@ -313,7 +318,10 @@ class RaftNode:
         return membership.raise_feature_level(self.state, level)
 
     def transfer(self, target: str | None = None) -> None:
-        """Transfer leadership, by default to the voter with the longest log. Raises NotLeader, ChangeRefused."""
+        """Transfer leadership, by default to the voter with the longest log among those that could lead.
+
+        Raises NotLeader, ChangeRefused.
+        """
         leader.start_transfer(self.state, target)
 
     # --- output ----------------------------------------------------------------------------------
@@ -403,7 +411,10 @@ class RaftNode:
 
     @property
     def last_committed_on_disk(self) -> EntryId:
-        """The last entry that is both committed and on this node's disk; ORIGIN while a received snapshot is being installed."""
+        """The last entry that is both committed and on this node's disk.
+
+        This is ORIGIN if a received snapshot, which is still being installed, has replaced that entry in memory.
+        """
         log = self.state.log
         index = min(self.state.commit_index, self.state.persistence.persisted_index)
         return EntryId(log.term_at(index), index) if index >= log.base.index else ORIGIN
@@ -422,7 +433,7 @@ class RaftNode:
     def read_round(self) -> int:
         """The number of the leader's latest heartbeat round, or 0 if this node is not the leader.
 
-        The messages of an earlier `Ready` were sent before any round that starts later.
+        No message that `ready` has returned so far in this term belongs to a round with a higher number.
         """
         return 0 if self.state.leadership is None else self.state.leadership.reads.round
 
@@ -456,7 +467,10 @@ class RaftNode:
 
     @property
     def wiped_peers(self) -> tuple[str, ...]:
-        """The followers that have lost data: their logs end before an entry that they acknowledged. Empty on a non-leader."""
+        """The followers that have lost data. Empty on a non-leader.
+
+        Their logs end before an entry that they acknowledged, or they are voters with an empty log.
+        """
         leadership = self.state.leadership
         return () if leadership is None else tuple(peer for peer, progress in leadership.progress.items() if progress.is_wiped)
 
@@ -540,9 +554,10 @@ def _tick_leader(state: RaftState, leadership: Leadership) -> None:
 
 
 def _may_keep_leading(state: RaftState, active: set[str]) -> bool:
-    """Return whether this node should remain the leader. `active` holds the peers that responded within an election timeout.
+    """Return whether this node should remain the leader.
 
-    A leader steps down if no majority responds ("check quorum", Section 6.2).
+    `active` holds the peers that responded within an election timeout and have not lost data. A leader steps down if it has no
+    majority together with these peers ("check quorum", Section 6.2).
 
     A leader whose disk has stalled also steps down, but only if the active voters can elect another leader without its vote. If
     they need its vote, the election would wait for the same stalled disk to save that vote. Stepping down would then gain
