@@ -9,7 +9,7 @@ over the Raft port, and each member applies the rule to the sightings of all mem
 serving clients) together.
 
 A member reports whether it is serving clients, both in its response to the sightings and in its claim. During a rolling restart,
-either report tells a restarted node that its cluster is already serving.
+either report tells a restarted node that its cluster is already serving. A claim counts for this only if it comes from a voter.
 
 A node acts only on addresses from the members' command lines, so a request from an outsider cannot stop it.
 """
@@ -48,7 +48,8 @@ POLL_INTERVAL_SECONDS: Final = 1.0
 #: How often a node polls a --join address that belongs to another member of its cluster. Polling once a second would raise the
 #: CPU usage of an idle node by 10 %.
 MEMBER_POLL_INTERVAL_SECONDS: Final = 5.0
-#: How often a node polls a --join address that has turned out to be its own.
+#: How often a node polls a --join address that has turned out to be its own. A sole voter uses this interval only for its
+#: advertised HTTP address, because any other address may be a load balancer.
 SELF_POLL_INTERVAL_SECONDS: Final = 60.0
 #: Another member's report about other clusters expires after this time, unless that member sends a new report.
 SHARED_LIFETIME_SECONDS: Final = 3.0
@@ -277,7 +278,10 @@ class SplitBrainMonitor:
         return [self._node.member_id(name) for name in names if name != self._node.node_id]
 
     def _share(self) -> None:
-        """Send this node's sightings of other clusters to all connected members. An empty list withdraws those sent before."""
+        """Send this node's sightings of other clusters to the connected members. An empty list withdraws those sent before.
+
+        A member is skipped if it has not yet responded to the previous request.
+        """
         request = ShareSightings(msgspec.json.encode(list(self._own_sightings.values())))
         for member in self._other_members():
             if member not in self._asked_members and self._transport.is_connected(member):
@@ -332,8 +336,9 @@ class SplitBrainMonitor:
         # Just after startup, wait for the other members. One of them may be about to report that this cluster is serving clients,
         # which would change `action`.
         is_connecting = not own.is_serving and self._clock.seconds() < self._connect_deadline and bool(self._other_members())
-        # A shutdown cannot be undone, so first wait until the other members have responded and each address has been polled. The
-        # wait also lets the sighting reach the members that cannot see the other cluster themselves, and would keep serving.
+        # A shutdown cannot be undone, so if there are other members, first wait until all pending requests to them have ended and
+        # each address has been polled. The wait also lets the sighting reach the members that cannot see the other cluster
+        # themselves, and would otherwise keep serving.
         is_asking = bool(self._other_members()) and bool(self._asked_members or self._unpolled)
         if other is not None and action is Action.SHUT_DOWN and not is_connecting and not is_asking:
             self._end(own, other)

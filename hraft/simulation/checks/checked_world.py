@@ -35,7 +35,7 @@ class PendingFaults(Observer):
     """
 
     def __init__(self) -> None:
-        #: Called after each log write has become durable, before the node receives the result.
+        #: Called after each write of a node's log or Raft state has become durable, before the node receives the result.
         self.after_save: Callable[[SimulatedNode, Save], None] | None = None
         #: Called once, with the next node that becomes the leader.
         self.after_election: Callable[[SimulatedNode], None] | None = None

@@ -1,7 +1,7 @@
 """Checks that a starting node recovers everything that it had saved, after any crash, and that it detects damaged files.
 
-In a crash, a simulated disk loses writes that were not fsynced. So if a save returns before its data is durable, the check at the
-next start detects the bug.
+In a crash, a simulated disk can lose writes that were not fsynced. So if a save returns before its data is durable, the check at
+the next start detects the bug.
 """
 
 from __future__ import annotations
@@ -204,7 +204,7 @@ def check_damaged_copies(disk: SimulatedDisk, cluster_id: str, random: Random) -
     """Check that recovery detects damaged files. Raises Violation if it loses data without an error.
 
     The check makes copies of `disk`, and in each copy flips a bit, or removes or empties a file. Recovery must either reject the
-    copy, or find the same data as on the undamaged disk. No bit is flipped in the last batch of the log, because such damage can
+    copy, or lose no data compared with `disk`. No bit is flipped in the last batch of the log, because such damage can
     look like a write that a crash interrupted.
     """
     intact = _start(disk.after_crash(_lose_nothing), cluster_id)

@@ -1,8 +1,8 @@
 """Records the healthy periods of a client: the periods in which the cluster was usable for it.
 
-A healthy period (a "calm" in the names here) lasts while all of these conditions hold:
+A healthy period (called "calm" in some names in `progress.py`) lasts while all of these conditions hold:
 
-- No new fault begins.
+- No new fault begins, and no "stale_names" fault ends.
 - The leader keeps its term and a majority.
 - A new connection to at least one of the client's configured endpoints would be served.
 - The network is not lossy or slow, the application is not paused, and its user has all permissions.

@@ -55,7 +55,7 @@ def _contents(pairs: Iterable[KeyValue | None]) -> list[tuple[bytes, bytes]]:
 
 
 async def ranges(program: Program, random: Random) -> None:
-    """Read and watch ranges of keys, at each consistency level and at a past revision."""
+    """Read and watch ranges of keys. The reads use a randomly chosen consistency level, and also a past revision."""
     client, history, truth = program.client, program.world.history, program.world.truth
     rule = "a range read matches the state at its revision"
     expect, level, key, position = _expecting(program, rule), random.choice(_LEVELS), COUNTERS + b"0", history.position
@@ -261,8 +261,8 @@ async def close(program: Program, random: Random) -> None:
                     raise Violation("a closed client raises Closed", f"{program.name}: {error!r}") from error
 
     def is_calm() -> bool:
-        # A client without a session can fail even while the cluster is usable, because it cannot retry a write whose response was
-        # lost.
+        # Return False for a client without a session. Such a client can fail even while the cluster is usable, because it cannot
+        # retry a write whose response was lost.
         return has_session and program.progress.is_prompt_since(began_at_seconds)
 
     async with program.client.lock(name + b"/once") as fence:

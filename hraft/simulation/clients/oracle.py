@@ -1,7 +1,7 @@
 """Safety checks: under any fault, the results that clients receive must agree with the real history of the store.
 
-- An acknowledged write was applied. A write that raised `Refused`, `Unavailable` or `LockLost` is never applied. No write is
-  applied twice.
+- An acknowledged write was applied. A write that raised `Refused`, `Unavailable`, `LockLost` or `Closed` is never applied. No
+  write is applied twice.
 - A lease that a client regards as held exists in the store. A lock has no more holders than its limit, and only holders can make
   writes that the lock guards.
 - A `client.once` job does not run again after its checkpoint is written. A finished job keeps its lock until then.

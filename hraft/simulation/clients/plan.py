@@ -49,7 +49,8 @@ JOB_KINDS = (
     "break_locks",
     "close",
 )
-#: Maps a fault to a job that is added to each plan with this fault. By chance alone, the two would coincide too rarely.
+#: Maps a fault to a kind of job that is always among the kinds drawn for a plan with this fault. By chance alone, the two would
+#: coincide too rarely.
 _JOB_FOR_FAULT = {"full_store": "once", "forget": "flood", "restore": "mirror"}
 #: The ways to configure the endpoints of the clients:
 #:

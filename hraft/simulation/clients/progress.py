@@ -6,9 +6,10 @@ continue during a healthy period, because a client that is stuck would go unnoti
 - A call with a deadline above 4 s does not fail if one healthy period covered three quarters of its deadline. This also holds if
   each response takes 0.8 s, provided that no node is unresponsive. With a deadline of 30 s, it also holds under overload.
 - A call with a deadline above 4 s does not fail early with `Unavailable` if one healthy period covered the whole call.
-- As an exception, a write without a session may always fail with `OutcomeUnknown`.
+- As exceptions, a write without a session may always fail with `OutcomeUnknown`, and a request that is marked `is_slow` or a call
+  that the client has abandoned may always fail.
 - A call needs at most 20 s of uninterrupted healthy time. So does writing the checkpoint of a finished `client.once` job.
-- No lease or lock is lost after a healthy period of two thirds of its ttl.
+- A lease or lock is not lost if one healthy period covered two thirds of the preceding ttl.
 - Watches and mirrors need at most 45 s of uninterrupted healthy time to catch up.
 - When a waiter's turn for a lock, a semaphore, an election or a job has come, the waiter needs at most 45 s of uninterrupted
   healthy time to acquire it. The limit is 2 s while no node, proxy or connection is unresponsive.
@@ -33,7 +34,7 @@ SHORT_DEADLINE_SECONDS = 4.0
 #: A call with a deadline of at least this length must succeed even if the nodes are overloaded and responses take seconds.
 LONG_DEADLINE_SECONDS = 30.0
 #: A call must end once the cluster has been usable for this long. The same limit applies to writing the checkpoint of a finished
-#: `client.once` job.
+#: `client.once` job, while the store is not at its quota.
 CALL_SECONDS = 20.0
 #: The most requests that one call may send to nodes that are slow but working: five attempts with growing timeouts, and two
 #: redirects.

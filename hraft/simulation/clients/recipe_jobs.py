@@ -16,7 +16,7 @@ from hraft.simulation.machine.trace import Violation
 
 _PERIOD_SECONDS = 10
 _CANCEL_AFTER_SECONDS = (None, None, None, 0.02, 4.0)
-#: The number of holders of the "wide" semaphore. With more than four holders, the client uses different requests to join the
+#: The maximum number of holders of the "wide" semaphore. With a limit above four, the client uses different requests to join the
 #: semaphore's queue.
 _WIDE_LIMIT = 5
 _WIDE_TASKS_COUNT = 8

@@ -67,8 +67,9 @@ class FaultyRoutes(Routes):
     def resolve(self, client: str, host: str) -> SimulatedNode | None:
         """Return the node that a new connection to `host` reaches, or None if nothing responds.
 
-        The load balancer prefers healthy nodes. A node's host name leads to that node through its proxy. During the fault
-        "stale_names", the host name leads to the next node instead.
+        The load balancer prefers healthy nodes. A node's host name leads to that node through its proxy, except in the endpoint
+        mode "hidden", where only the load balancer responds. During the fault "stale_names", the host name leads to the next node
+        instead.
         """
         if host == BALANCER:
             return self.random.choice(self._usable(client) or list(self.world.nodes.values()))

@@ -41,8 +41,9 @@ _JOBS: dict[str, Callable[[Program, Random], Awaitable[None]]] = {
     "close": option_jobs.close,
 }
 _OBSERVATION_INTERVAL_SECONDS = 0.2
-#: The maximum length of a run. After `JOBS_SECONDS`, a run continues while a watch or mirror lags, a call is pending, or a free
-#: lock is not acquired. This limit leaves enough time to detect that one of them is stuck.
+#: The maximum length of a run. After `JOBS_SECONDS`, a run continues while a watch or mirror lags, a call or the checkpoint of a
+#: `client.once` job is pending, or a free lock is not acquired. This limit leaves enough time to detect that one of them is
+#: stuck.
 _LONGEST_SECONDS = JOBS_SECONDS + CALL_SECONDS + CATCH_UP_SECONDS + 10
 _STORY_LINES_COUNT = 200
 
@@ -57,7 +58,8 @@ def run(plan: Plan) -> WorldResult:
             _run_jobs(world, loops)
         except Violation as violation:
             rule, detail = violation.rule, violation.detail
-        except Exception:  # Raised by a call into hraft outside of any event.
+        # This exception comes from a direct call into hraft. `World` turns exceptions in simulated events into a Violation.
+        except Exception:
             rule, detail = "unhandled exception", traceback.format_exc()
         return WorldResult(
             selection=plan,
