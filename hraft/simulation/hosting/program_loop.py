@@ -103,7 +103,7 @@ class ProgramLoop(EventLoop):
                 asyncio._enter_task(outer_loop, outer_task)
 
     def take_unseen_errors(self) -> list[BaseException]:
-        """Return and clear `self.errors`, together with the exceptions of tasks and futures that were never retrieved."""
+        """Return `self.errors` and the exceptions of tasks and futures that were never retrieved. Clear `self.errors`."""
         has_failures = bool(self._failed_tasks)
         errors = [*self.errors, *filter(None, map(_unretrieved_error, self._failed_tasks))]
         self.errors.clear()

@@ -104,8 +104,8 @@ class SimulatedDisk:
     def __init__(self, root: str = "node", fault: Fault | None = None) -> None:
         self.root = root
         self.fault = fault
-        #: Set by the fault injector when it has made a disk operation fail, so the node is expected to stop. The flag is cleared
-        #: by the crash, after which the disk works again.
+        #: Set by the fault injector when it has made a disk operation fail, or has removed log files from a running node. The
+        #: node is then expected to stop. The flag is cleared by the crash, after which the disk works again.
         self.has_failed = False
         #: The maximum size of all files together; None for no limit.
         self.capacity_bytes: int | None = None

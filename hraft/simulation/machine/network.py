@@ -300,7 +300,10 @@ class SimulatedTransport:
             request.lose("the connection was closed")
 
     def connection_to(self, node_id: str) -> SimulatedTransport | None:
-        """Return the transport of the peer `node_id` if either node can connect to the other, otherwise None."""
+        """Return the transport of the peer `node_id`, or None if neither node has the address at which the other listens.
+
+        Whether the link between the two nodes is cut makes no difference here.
+        """
         found = self._dial(node_id)
         if found is not None:
             return found

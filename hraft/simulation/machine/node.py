@@ -39,7 +39,7 @@ from hraft.storage.storage import Recovered, Storage
 P = ParamSpec("P")
 
 CLUSTER_ID = "simulated"
-#: When a node crashes, each disk job in progress first completes a random number of its disk operations, up to this limit.
+#: When a crash interrupts a disk job, the job first completes a random number of its disk operations, up to this limit.
 _OPERATIONS_BEFORE_CRASH_COUNT = 6
 
 
@@ -280,7 +280,7 @@ class SimulatedNode:
         """Start the node if it is down, and return whether it is running.
 
         The result is False if the start failed because of a disk error, a full disk or a power cut. Raises Violation if the data
-        on the disk is corrupt.
+        on the disk is corrupt or has an unknown format.
         """
         if self.instance is not None:
             return True
@@ -315,8 +315,8 @@ class SimulatedNode:
     def crash(self, loss_chance: float = 0.0) -> None:
         """Stop the node at once.
 
-        `loss_chance` is the probability that a write that was not fsynced is lost. Pass 0 to kill only the process, and a higher
-        value to simulate a power cut.
+        Pass 0 as `loss_chance` to kill only the process, which loses no writes. A higher value simulates a power cut, in which a
+        write that was not fsynced is lost with at least this probability.
         """
         instance = self.instance
         if instance is None:
@@ -435,7 +435,10 @@ class SimulatedNode:
         self.start_later(self.world.random.uniform(0.5, 5.0))
 
     def _interrupt_job(self, thread: DiskThread) -> None:
-        """Simulate a crash in the middle of the thread's current job: run the job, but only its first few disk operations."""
+        """Simulate a crash in the middle of the thread's current job: run the job, but only its first few disk operations.
+
+        The job does not run at all if the disk is stalled or already has a fault hook.
+        """
         job = thread.current_job
         if job is None or self.is_stalled or self.disk.fault is not None:
             return
@@ -552,7 +555,8 @@ class ObservedStorage(Storage):
 class ObservedTransport(SimulatedTransport):
     """A node's transport, which notifies the observers of each message.
 
-    Anything that arrives while the node's process is paused or busy is held back until the process continues.
+    Messages, requests and responses that arrive while the node's process is paused or busy are held back until the process
+    continues.
     """
 
     def __init__(self, node: SimulatedNode, identity: PeerIdentity, process: Process) -> None:

@@ -211,7 +211,7 @@ class DiskThread:
     ) -> None:
         self._clock = clock
         self._process = process
-        #: Returns a random disk latency. It is called twice for each job: to delay the job, and to delay its result.
+        #: Returns a random disk latency. Each queued job is delayed by one such latency, and its result by a tenth of another.
         self._latency = latency
         #: Decides at random whether `call_briefly` completes synchronously.
         self._is_immediate = is_immediate

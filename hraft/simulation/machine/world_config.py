@@ -63,7 +63,10 @@ LARGE_VALUE_CHARACTERS = 50_000
 
 @dataclass(frozen=True, slots=True)
 class WorldConfig:
-    """The parameters of one simulation run. `faults` maps each enabled kind of fault to its mean interval in seconds."""
+    """The parameters of one simulation run.
+
+    `faults` maps each enabled kind of fault from `FAULT_KINDS` to its mean interval in seconds.
+    """
 
     seed: int
     seconds: float
@@ -83,12 +86,13 @@ class WorldConfig:
     #: The fraction of clients that use a session and retry their writes.
     exactly_once_share: float
     store_limits: StoreLimits
-    #: The feature level that each node supports until its first restart, which simulates an upgrade to the current release.
+    #: The feature level that each of the initial nodes supports until its first restart. That restart simulates an upgrade to the
+    #: current release.
     release_level: int
     #: Overrides for the settings of the Raft core, such as the maximum message size. Small limits split entries that would
     #: usually arrive in one message.
     core_settings: Mapping[str, int]
-    #: The probability that a power cut loses a write that was not fsynced.
+    #: A power cut loses a write that was not fsynced with at least this probability.
     loss_chance: float
     #: The lowest and the highest disk latency.
     disk_seconds: tuple[float, float]
@@ -100,7 +104,7 @@ class WorldConfig:
     check_interval_seconds: float | None
     #: The probability that an event keeps its process busy for up to one tick, which can delay the next tick.
     busy_share: float
-    #: The maximum duration of a background job, such as writing or loading a snapshot.
+    #: The maximum computing time of a background job, such as writing or loading a snapshot. The disk latency is added to it.
     job_seconds: float
     #: The fraction of writes that are many times larger than the size limit of a Raft message.
     large_share: float
@@ -169,7 +173,8 @@ def draw_shape(seed: int, seconds: float = WORLD_SECONDS, **given: Any) -> World
     tick_seconds = random.choice((0.05, 0.1))
     heartbeat_interval_ticks, election_timeout_ticks = 2, random.choice((10, 12, 20))
     disk_seconds = random.choice((0.002, 0.01, 0.03, 0.1))
-    # Use an election timeout of only a few ticks, because one late tick then has a larger effect.
+    # In half of the runs with late ticks, use an election timeout of only a few ticks, because one late tick then has a larger
+    # effect.
     if "late_ticks" in has and random.random() < 0.5:
         heartbeat_interval_ticks, election_timeout_ticks, tick_seconds = 1, random.choice((3, 4, 6)), 0.1
         disk_seconds = min(disk_seconds, 0.01)

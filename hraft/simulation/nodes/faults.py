@@ -1,8 +1,8 @@
 """Fault injection for the simulation runs that test the nodes.
 
 Each kind of fault is a function that takes the simulated cluster (`world`) and a random number generator that only this kind
-uses. The function starts one fault, which ends by itself. `FaultInjector` calls these functions repeatedly at random times, and
-ends all remaining faults at the end of the run.
+uses. The function starts one fault, which ends by itself unless it is a lasting change, such as a wiped disk or a removed member.
+`FaultInjector` calls these functions repeatedly at random times, and ends all remaining faults at the end of the run.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def one_way_partition(world: CheckedWorld, random: Random) -> None:
 
 
 def partial_partition(world: CheckedWorld, random: Random) -> None:
-    """Cut the links between some pairs of nodes, in one of three patterns.
+    """Cut the links between some pairs of nodes, in one of three patterns. Fewer than four nodes always get "pair".
 
     - pair: two nodes cannot reach each other.
     - bridge: two groups cannot reach each other, but one further node reaches both groups.
@@ -228,7 +228,7 @@ def crash_after_save(world: CheckedWorld, random: Random) -> None:
 
 
 def crash_new_leader(world: CheckedWorld, random: Random) -> None:
-    """Crash or isolate the next leader soon after its election, before it has replicated its first entries.
+    """Crash or isolate the next leader within 0.1 seconds of its election, often before it has replicated its first entries.
 
     This tests the rule that only entries of the current term are committed by counting replicas (Figure 8 of the Raft paper).
     """
@@ -241,7 +241,7 @@ def crash_new_leader(world: CheckedWorld, random: Random) -> None:
 
 
 def crash_after_answer(world: CheckedWorld, random: Random) -> None:
-    """Crash or isolate the leader just after it has acknowledged a write, before the followers have received the commit index."""
+    """Crash or isolate the leader just after the next acknowledged write, when followers may still lack the commit index."""
 
     def crash_or_isolate(node: SimulatedNode) -> None:
         world.clock.schedule(0.0, None, _crash if random.random() < 0.6 else _isolate, (world, random, node))
@@ -273,7 +273,7 @@ def pause(world: CheckedWorld, random: Random) -> None:
         seconds = _pause(world, random, [node])
         if random.random() < _PAUSED_ISOLATED_SHARE:
             # Keep the node isolated for a while after it resumes. A paused leader then does not notice that a new leader was
-            # elected, and must still not serve stale data to a linearizable read.
+            # elected. Even so, it must not return stale data for a linearizable read.
             isolate(world, node.node_id, seconds + random.uniform(0.1, 2.0))
 
 
@@ -356,7 +356,7 @@ _FREE_BYTES = 2_000
 
 
 def slow_disk(world: CheckedWorld, random: Random) -> None:
-    """Make one disk a hundred times slower."""
+    """Slow down one disk for a while: its latency is at least 20 ms, and at most 100 or 500 ms."""
     node = random.choice(list(world.nodes.values()))
     node.disk_seconds = (0.02, random.choice((0.1, 0.5)))
     world.trace.record("the disk of %s is slow", node.node_id)
@@ -475,7 +475,7 @@ def _can_lose_voter(world: CheckedWorld) -> bool:
 
 # --- members and leaders --------------------------------------------------------------------------
 
-#: The longest time after its request at which a membership change may still be committed.
+#: The longest time after its request at which the removal of a member may still be committed.
 CHANGE_SECONDS = 15.0
 #: The probability that the leader is isolated after it was asked to remove a member.
 _ISOLATED_SHARE = 0.4
@@ -590,7 +590,7 @@ def remove(world: CheckedWorld, random: Random) -> None:
             _change_by_member(world, MemberChange.REMOVE, removed)
         leader = world.leader()
         if leader is not None and random.random() < _ISOLATED_SHARE:
-            # Isolate the leader, so that the removal is only in its own log and will be rolled back.
+            # Isolate the leader, so that the removal may end up only in the leader's own log, and then be rolled back.
             isolate(world, leader.node_id, random.choice((1.0, 10.0)) * random.uniform(0.5, 2.0))
         if random.random() < _TWICE_SHARE:
             other = random.choice(candidates)

@@ -198,7 +198,10 @@ class LeaseChecks:
             raise Violation("a lease lives for its time to live", f"lease {lease} ended at {ended_at}, promised until {until}")
 
     def check_all_ended(self, store: KeyValueStore) -> None:
-        """Raise `Violation` if a lease or a key of a `LeaseHolder` still exists. Call this long after the last renewal."""
+        """Raise `Violation` if any lease still exists, or any key that a `LeaseHolder` wrote.
+
+        Call this long after the last renewal.
+        """
         leases = store.leases_after(0)
         # If the run began at feature level 0, ignore keys without a lease. At that level, a key that is written after its lease
         # has expired stays in the store without a lease.
@@ -211,8 +214,8 @@ class LeaseChecks:
 class LeaseHolder:
     """A client that repeatedly creates a lease, attaches keys, renews the lease a few times, and lets it expire.
 
-    Sometimes the client overwrites one of the keys just after the lease has expired, when only some of the lease's keys have been
-    deleted.
+    Sometimes the client overwrites one of the keys just after the lease has expired, when the store may have deleted only some of
+    the lease's keys.
     """
 
     def __init__(self, world: CheckedWorld, writes: AcknowledgedWrites, leases: LeaseChecks, name: str) -> None:
