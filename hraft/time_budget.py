@@ -22,9 +22,11 @@ APPLY_TURN_SECONDS: Final = 0.005
 WATCH_TURN_SECONDS: Final = 0.01
 #: The time per event loop iteration for sending past changes to watchers that lag behind.
 CATCH_UP_TURN_SECONDS: Final = 0.005
-#: The time per event loop iteration for waking calls that wait for a lock or an election, and for searching their queues.
+#: The time per event loop iteration for each kind of work on the calls that wait for a lock or an election, such as waking them
+#: or searching their queues.
 LOCKS_TURN_SECONDS: Final = 0.005
-#: The time per event loop iteration for a single client, or for a single large response.
+#: The time per event loop iteration for a single client, or for a single large response. It is also the default time slice of a
+#: `CooperativeScheduler`.
 SLICE_SECONDS: Final = 0.002
 
 
@@ -44,7 +46,7 @@ class TimeBudget:
 
     Twisted serves every ready connection in one turn, so without a budget, many connections could make a turn arbitrarily long.
     Callers report the time that they have used with `spend`. While `is_over` is true, they must postpone further work with
-    `later`. The budget is reset in the next turn.
+    `later`. The budget is reset in the next turn once more than half of it is used, or if postponed work is waiting.
     """
 
     def __init__(self, clock: IReactorTime, limit_seconds: float) -> None:

@@ -106,8 +106,8 @@ class LocalFile:
         try:
             self._descriptor = posix_calls.open(path, flags, 0o600)
         except OSError as error:
-            # Count a full disk as a failure here as well. A disk that has run out of inodes fails only when a file is created,
-            # and still reports free space.
+            # Count a full disk as a failure, as `write` does. A disk that has run out of inodes fails only when a file is
+            # created, and still reports free space.
             if counters is not None and is_full(error):
                 counters.failed()
             raise
@@ -200,10 +200,10 @@ class LocalFileSystem:
 
 
 def open_to_read(file_system: FileSystem, path: str) -> File:
-    """Open an existing file for reading only.
+    """Open an existing file that the caller only reads.
 
-    `FileSystem.open` opens files for reading and writing. Tools that watch a directory would report each such file, even if
-    nothing was written.
+    A local file is opened read-only. `LocalFileSystem.open` would open it for writing too, and tools that watch a directory
+    report each such file, even if nothing was written.
     """
     if isinstance(file_system, LocalFileSystem):
         return LocalFile(path, os.O_RDONLY)

@@ -159,7 +159,8 @@ class Segment(msgspec.Struct):
     """One file of the log.
 
     `last_index` is the index of the log's last entry after this segment's last batch was written. It is 0 if the whole log was
-    reset later, which makes the segment obsolete. `end` is the byte offset after the last valid batch.
+    reset later, which makes the segment obsolete. `end` is the byte offset after the last valid batch. Both are 0 for a segment
+    that `read_log` skipped because of damage.
     """
 
     name: str
@@ -237,7 +238,7 @@ def read_log(file_system: FileSystem, directory: str, keep_index: int, covered_i
             skipped += [Segment(name, _name_numbers(name)[1]) for name in names[:begin]]
             names = names[begin:]
         finally:
-            # List the skipped, damaged segments in the result too, so that log compaction deletes their files later.
+            # List the skipped segments in the result too, so that log compaction deletes their files later.
             reader.found.segments[:0] = skipped
             reader.found.covered = covered
 
@@ -400,7 +401,8 @@ class Journal:
         self._file: File | None = None
         #: Size of the last segment's file in bytes, including padding.
         self._allocated = 0
-        #: The byte offset at which the last segment's data ended during the previous call of `check_files`.
+        #: The byte offset at which the last segment's data ended during the previous call of `check_files`, or when that segment
+        #: was opened if there has been no call since.
         self._checked_end = 0
         if self._segments:
             self._file = file_system.open(self._path(self._segments[-1]))
@@ -452,7 +454,7 @@ class Journal:
         self._checked_end = self._segments[-1].end
         for segment in self._segments:
             with closing(open_to_read(self._file_system, self._path(segment))) as file:
-                # `end` is 0 for a damaged segment that was skipped at startup, and that the next compaction will delete.
+                # `end` is 0 for a segment that was skipped at startup because of damage, and that compaction will delete.
                 if segment.end:
                     _check_batch_end(file, segment.end)
 

@@ -9,9 +9,9 @@ an earlier release appends to the log without updating the file.
 
 The file is overwritten in place. At startup, the node syncs the log before it updates the file.
 
-The file is synced when the node starts or stops. It is also synced when a new segment is created, before the first batch in that
-segment is acknowledged. All other updates are not synced. They happen together with each write of `commit.json`, up to five times
-a second, and one second after any other change of the log.
+The file is synced when the node starts or stops, or finds that a data file is lost. It is also synced when a new segment is
+created, before the first batch in that segment is acknowledged. Routine updates are not synced. They happen together with each
+write of `commit.json`, up to five times a second, and within about a second after any other change of the log.
 """
 
 from __future__ import annotations

@@ -245,8 +245,8 @@ class Snapshots:
         self._fail_stop = fail_stop
         self._pace = pace
         self._lock = RLock()
-        #: The names of the snapshot files, oldest first. `_lock` protects this attribute and those below it. `_lock` is also held
-        #: while a file is opened by name, because another thread could remove the file meanwhile.
+        #: The names of the snapshot files, oldest first. `_lock` protects `_names`, `_newest` and `_received`. `_lock` is also
+        #: held while one of these files is opened by name, because another thread could remove the file meanwhile.
         self._names: list[str] = []
         self._newest: Snapshot | None = None
         #: The temporary file name of each snapshot that was completely received from a peer, but is not installed yet.

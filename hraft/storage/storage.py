@@ -66,7 +66,8 @@ class Recovered(msgspec.Struct, frozen=True):
 
     `notes` are messages for the operator that the node should log, for example that an incomplete last write was removed.
 
-    `committed` is the entry that was recorded with `Storage.note_commit` before the restart.
+    `committed` is an entry that was recorded with `Storage.note_commit` before the restart, or `ORIGIN` if no record has
+    survived.
     """
 
     hard_state: HardState = HardState()
@@ -82,8 +83,8 @@ class Storage:
 
     All methods may block, so call them from worker threads. `save` and `compact` must be called from the same thread.
 
-    A method that raises StorageFull has changed nothing, and the call may be retried. A call that raises StorageFailed must not
-    be retried.
+    A call that raises StorageFull may be retried. It has changed nothing, except that `save` may already have installed its
+    snapshot. A call that raises StorageFailed must not be retried.
     """
 
     def __init__(
@@ -119,8 +120,8 @@ class Storage:
     def recover(self) -> Recovered:
         """Read the stored state, and durably remove an incomplete last write (a torn tail) from the log.
 
-        Call this once, before any other method. Everything is verified before anything is changed. Raises LogCorrupted,
-        FormatUnknown.
+        Call this once, before any other method. Apart from the removal of temporary snapshot files, nothing is changed before
+        everything is verified. Raises LogCorrupted, FormatUnknown.
         """
         with self._fail_stop:
             snapshots = self._snapshots.recover()
@@ -279,7 +280,7 @@ class Storage:
             raise LogCorrupted(". ".join((problem, *(damage for _, damage in snapshots.damaged), data_loss_advice(path))))
 
     def _match_log_to_snapshot(self, journal: Journal, log: FoundLog, newest: Snapshot, notes: tuple[str, ...]) -> Recovered:
-        """Return the entries that follow the snapshot. If the log conflicts with the snapshot, remove the whole log durably."""
+        """Return the recovered state. If the log conflicts with the snapshot or ends before it, remove the whole log durably."""
         # First case: the log starts directly after the snapshot. It then lacks the snapshot's last entry, for example because
         # damaged segments were skipped, so only the terms can show a conflict. Terms never decrease within a log, so a first
         # entry with a lower term than the snapshot is a conflict. If its term is not lower, the leader that created the first
@@ -288,9 +289,9 @@ class Storage:
             return Recovered(log.hard_state, newest, newest.id, log.entries, notes)
         if log.first_index <= newest.index < log.next_index and log.entry(newest.index).term == newest.term:
             return Recovered(log.hard_state, newest, log.entries[0].id, log.entries[1:], notes)
-        # The log conflicts with the snapshot, so reset the log. If the saved term is lower than the snapshot's term, raise it,
-        # because the snapshot came from a leader of that term or a later one. It is safe to record no vote for the new term: if
-        # this node had voted in it, the node would have saved that term.
+        # The log conflicts with the snapshot or ends before it, so reset the log. If the saved term is lower than the snapshot's
+        # term, raise it, because the snapshot came from a leader of that term or a later one. It is safe to record no vote for
+        # the new term: if this node had voted in it, the node would have saved that term.
         hard_state = log.hard_state if log.hard_state.term >= newest.term else HardState(newest.term)
         journal.reset(hard_state, newest.index + 1)
         if log.entries:

@@ -182,16 +182,16 @@ class Cluster:
         self.choose = choose or random.Random(1).randint
         self.settings = settings
         self.wire: list[Envelope] = []
-        #: The snapshot transfers in progress, as (sender, receiver) pairs. Like the real node service, a node runs only one
-        #: transfer to each peer at a time.
+        #: The snapshot transfers in progress, as (sender, receiver) pairs. Randomized tests maintain this set, so that a node
+        #: runs only one transfer to each peer at a time, like the real node service.
         self.transfers: set[tuple[str, str]] = set()
         self.servers: dict[str, Server] = {}
         self.history: list[Committed] = []
         self.leaders: dict[int, str] = {}
         self.known: dict[EntryId, tuple[int, Entry]] = {}
         self.refused: list[str] = []
-        #: A callback that receives a node's name and an explanation whenever that node grants or refuses a vote, or drops
-        #: conflicting log entries.
+        #: A callback that receives a node's name and an explanation whenever that node grants or refuses a vote or pre-vote,
+        #: drops conflicting log entries, or replaces its log with a snapshot.
         self.on_decision: Callable[[str, str], object] = lambda name, words: None
         #: A callback that receives a node's name and each entry that the node applies.
         self.on_apply: Callable[[str, Entry], object] = lambda name, entry: None
@@ -494,9 +494,10 @@ class Cluster:
                 self.saved(name)
 
     def pump(self, *cut: str, stalled: Sequence[str] = ()) -> None:
-        """Deliver messages and complete saves until no message is left.
+        """Deliver messages and complete saves until no message is left, or until `harm` is set.
 
-        Messages from or to the nodes in `cut` are dropped. The saves of the nodes in `stalled` do not complete.
+        Messages that cross a partition are dropped, and so are those from or to the nodes in `cut`. The saves of the nodes in
+        `stalled` do not complete.
         """
         while True:
             self.save_all(*stalled)

@@ -145,11 +145,11 @@ def record_into(
 ) -> StepRunner[Any]:
     """Run steps and record them in `recording`. Return the step runner in its final state.
 
-    `lines` holds the steps and comments with their line numbers. Recording stops at the first safety violation, and an invalid
-    step raises WrongStep.
+    `lines` holds the steps and comments with their line numbers. Recording stops at the first failure, such as a safety
+    violation, and an invalid step raises WrongStep.
 
-    `is_typed` means that a user typed the steps interactively. In that case, recording continues after a safety violation, and
-    invalid steps are skipped.
+    With `is_typed`, recording continues after a failure, and invalid steps are skipped. This is meant for steps that a user has
+    typed interactively.
     """
     recorder = _Recorder(recording, new_runner)
     for number, line in lines:
@@ -216,9 +216,10 @@ class _Recorder:
         return len(self.recording.frames) == 1 and not self.recording.sentences[0]
 
     def _begin_scene(self) -> None:
-        """Start a new scene, because the last step (`voters` or `undo`) has replaced the runner's cluster.
+        """Start a new scene, because the last step has replaced the runner's cluster.
 
-        After `undo`, the new cluster already has a history that no timeline has observed. So the remaining steps are replayed on
+        `voters` and `undo` replace the cluster, and so does a step that is rolled back because a node failed in it. After `undo`
+        or a rollback, the new cluster already has a history that no timeline has observed. So the remaining steps are replayed on
         a new runner to record that history.
         """
         recording, played = self.recording, self.stage.played

@@ -29,7 +29,8 @@ from hraft.study.unsafe_cluster import UnsafeCluster
 class Stage(StepRunner[Cluster]):
     """Runs steps on a cluster of hraft's own Raft nodes, which starts with the voters n1, n2 and n3.
 
-    The election timeout is 10 ticks, and the heartbeat interval is 3 ticks.
+    The configured election timeout is 10 ticks, so an election timer fires after 11 to 20 ticks. The heartbeat interval is 3
+    ticks.
     """
 
     NOTES = (*TABLE_NOTES, *MESSAGE_NOTES, *CORE_NOTES)

@@ -86,7 +86,7 @@ def parse_voters(words: Sequence[str]) -> dict[str, list[int]]:
 
 
 def _check_logs(logs: list[list[int]]) -> None:
-    """Raise WrongStep if Raft could never produce these logs. Each log is given as the list of its entries' terms."""
+    """Raise WrongStep if the terms in these logs break a basic rule of Raft. Each log is the list of its entries' terms."""
     if any(terms[0] != 1 or terms != sorted(terms) for terms in logs):
         raise WrongStep("the terms of a log must begin with 1, and never decrease")
     for one, other in combinations(logs, 2):
@@ -117,12 +117,13 @@ class StepRunner(ABC, Generic[ClusterType]):
     def __init__(self) -> None:
         #: The output lines of the current step.
         self.told: list[str] = []
-        #: The steps that have led to the current state. `undo` replays them, without the last ones.
+        #: The steps that have led to the current state. `undo` removes the last steps, and replays the remaining ones.
         self.played: list[str] = []
         #: Whether the caller prints a table of all nodes after each step. If so, the step's own output leaves out the nodes'
         #: state.
         self.has_table = False
-        #: A callback that receives each output line of a step, at the latest when the step ends.
+        #: A callback that receives each output line of a step, at the latest when the step ends. It does not receive the lines
+        #: from `conclusion`.
         self.on_line: Callable[[str], object] = lambda line: None
         self._flushed_count = 0
 

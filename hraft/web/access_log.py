@@ -1,4 +1,4 @@
-r"""The access log, and the `Observer` interface through which it receives each answered request.
+r"""The access log, and the `Observer` interface through which it receives the answered requests.
 
 There are two kinds of observers:
 
@@ -23,8 +23,8 @@ from hraft.kv.ranges import TO_THE_LAST
 from hraft.web.logged_writes import LoggedWrite
 from hraft.web.routing import Handler, Route
 
-#: The maximum size of the individual keys that a log line lists for one write. The remaining keys are summarized as
-#: `more=LOWEST,HIGHEST`.
+#: A log line lists the keys of one write until their fields have reached this many bytes in total. The remaining keys are
+#: summarized as `more=LOWEST,HIGHEST`.
 LOGGED_KEYS_BYTES = 64 * 1024
 #: Percent-encodes a key as in a URL path, so that the logged key has no spaces, quotes, commas or equals signs.
 _encoded = partial(quote_from_bytes, safe="/:@")
@@ -43,7 +43,8 @@ class Answered(msgspec.Struct, frozen=True):
     writes: Sequence[LoggedWrite] = ()
 
 
-#: A callback that is called in the reactor thread for each answered request.
+#: A callback that is called in the reactor thread for each answered request. Successful requests for /v1/discovery are left out,
+#: and a successful batch is reported as its individual requests.
 Observer = Callable[[Answered], object]
 
 

@@ -2,7 +2,7 @@
 
 A client sends one request at a time. If a request times out, the client continues with the next request, and the old request may
 still take effect. Some clients use a session, in which each write is executed exactly once. These clients retry a write until
-they have a definite result.
+they have a definite result or the request times out.
 """
 
 from __future__ import annotations
@@ -149,13 +149,13 @@ class Client:
         self._preferred: str | None = None
         self._commands_count = 0
         self._is_stopped = False
-        #: The records that this client's most recent read returned, by key.
+        #: The records that this client's most recent read returned, by key. Reads that go through the log do not count.
         self._known: dict[bytes, Record | None] = {}
         self._uses_session = self._random.random() < world.shape.exactly_once_share
         self._session: int | None = None
         self._serial = 0
-        # The next fields describe the request in progress. `_write` is None if the request is a read. `_process` is the process
-        # of the node that the request was sent to.
+        # The next fields describe the request in progress. `_write` is None if the request is a read that does not go through the
+        # log. `_process` is the process of the node that the request was sent to.
         self._write: ClientWrite | None = None
         self._command: Command = OpenSession()
         self._process: Process | None = None
@@ -305,7 +305,7 @@ class Client:
             self._retry_or_finish()
 
     def _retry_or_finish(self) -> None:
-        """Schedule a retry if the current request is a write in a session. Otherwise continue with the next request."""
+        """Schedule a retry of a write in a session, unless the client is stopped. In all other cases, end the request."""
         if self._write is None or not self._write.is_repeatable or self._is_stopped:
             self._finish()
             return

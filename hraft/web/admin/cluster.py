@@ -51,7 +51,8 @@ class MemberAddedDocument(msgspec.Struct):
 class MemberIdDocument(msgspec.Struct):
     """The id under which a node without data can join with the requested name.
 
-    The id is normally the name itself. If a voter or a former member has that name, the id is the name plus a random number.
+    The id is normally the name itself. If a voter or a former member has that name, and the cluster has feature level 1 or
+    higher, the id is the name plus a random number.
     """
 
     id: str
@@ -331,8 +332,8 @@ class ClusterClaim(msgspec.Struct, frozen=True):
     has_leader: bool = True
     #: Whether the cluster has served clients since this process started. Stays true while the node is paused.
     is_serving: bool = True
-    #: The number of log entries, counted from the first index that the log had when the process started. Only nodes that run
-    #: hraft 0.6 read this field.
+    #: The number of log entries, counted from the first index that the log had when the process started, or 0 if the node is not
+    #: a voter. Only nodes that run hraft 0.6 read this field.
     entries_count: int = 0
     #: The index of the last log entry. Only nodes that run hraft 0.6 read this field.
     last_index: int = 0
@@ -419,7 +420,8 @@ class ClusterApi:
     def join(self, request: Request) -> Plan[Response]:
         """Add a node to the cluster. Any member accepts this request.
 
-        The status 202 means that the new node is a learner, and becomes a voter when it has caught up.
+        The status 202 means that the new node is a learner. It becomes a voter when it has caught up, unless it has joined as a
+        read replica.
         """
         joiner = parse_join(request.body)
 

@@ -1,6 +1,6 @@
 """/livez and /readyz: health checks for Kubernetes and load balancers, all together or one by name.
 
-The status is 200 or 503, and the body has one line of text per check.
+The status is 200 or 503. The body has one line of text per check if a check fails or `verbose` is set, and is "ok" otherwise.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ _VERBOSE: Final = Flag("verbose", "list all checks, even if they succeed")
 _EXCLUDE: Final = Words("exclude", "names of checks to ignore, separated by commas or in repeated parameters")
 _ALL: Final = QueryParameters((_VERBOSE, _EXCLUDE))
 _ONE: Final = QueryParameters((_VERBOSE,))
-#: Maps the name of each etcd health check to the equivalent hraft checks. The first of them that exists is used.
+#: Maps names of etcd health checks to the equivalent hraft checks, of which the first that exists is used. etcd's `non_learner`
+#: is handled separately, by `_non_learner`.
 _ETCD_NAMES: Final = {"linearizable_read": ("quorum",), "serializable_read": ("running", "ping"), "data_corruption": ("state",)}
 #: Maps the name of each etcd health check to the hraft checks that are skipped if a probe excludes that name. `linearizable_read`
 #: covers all three checks that fail while there is no leader. `non_learner` covers none, because no hraft check fails for being a
