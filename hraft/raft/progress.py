@@ -95,7 +95,7 @@ class Progress:
         #: no entries and no snapshot, and does not count its responses.
         self.is_wiped = False
         #: Whether the follower last reported that it could not serve clients as a leader: it must still load a snapshot or apply
-        #: a backlog of entries, or its disk is full.
+        #: a backlog of entries, or it is a voter whose disk is full.
         self.is_behind = False
         #: For each unacknowledged message: the index of its last entry, and the size of its entries in bytes.
         self._inflight: deque[tuple[int, int]] = deque()
@@ -121,8 +121,9 @@ class Progress:
     def needed_index(self, first_index: int, last_index: int) -> int | None:
         """Return the index of the first entry that the leader must keep so that this follower can catch up.
 
-        `first_index` and `last_index` are the bounds of the leader's log. Return None if the follower has been sent all entries,
-        is unresponsive, or does not persist the entries that it is sent.
+        `first_index` and `last_index` are the bounds of the leader's log. During a snapshot transfer, return the index after the
+        snapshot. At other times, return None if the follower has been sent all entries, is not active, or does not persist the
+        entries that it is sent.
         """
         if self.state is ProgressState.SNAPSHOT:
             return self.snapshot_index + 1

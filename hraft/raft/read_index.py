@@ -73,7 +73,7 @@ class ReadIndexRequests:
         """Return the fewest voters that form a majority together with the leader, preferring the fastest.
 
         The fastest voters are those that have acknowledged the most recent heartbeat round. Within a round, the earlier response
-        wins.
+        wins. Voters that have not acknowledged any round are omitted, so the result may be too short for a majority.
         """
         ranked = [peer for peer in self._acknowledged if peer in voters]
         ranked.sort(key=self._acknowledged.__getitem__, reverse=True)

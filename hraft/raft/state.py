@@ -101,7 +101,7 @@ class Leadership(msgspec.Struct):
     has_transferred: bool = False
     uncommitted_bytes: int = 0
     ticks: int = 0
-    #: Whether the state machine was up to date at any time in this term, so that this node could serve clients.
+    #: Whether this node was able to serve clients (`RaftState.is_behind` was false) at any time in this term.
     has_caught_up: bool = False
 
 
@@ -136,14 +136,16 @@ class RaftState:
         self.applied_index = self.snapshot_index
         #: Whether this node could not serve clients as a leader: see `RaftNode.set_behind`.
         self.is_behind = False
-        #: A log index at which a leader's committed entry differs from this node's entry, or 0 if there is no such conflict.
-        #: After a conflict, this node accepts no more entries, so that its log is preserved.
+        #: A log index at which a leader has a different entry than this node, or lacks a committed entry, in a way that only data
+        #: loss can explain. 0 if there is no such conflict. After a conflict, this node accepts no more entries, so that its log
+        #: is preserved.
         self.contradicted_index = 0
         self.role = Role.FOLLOWER
         self.leader_id: str | None = None
         # A node with a log starts as if it had just received a message from a leader, so it grants no vote for an election
-        # timeout. It may have acknowledged a heartbeat just before the restart, and that leader's lease relies on this delay
-        # (Section 6.4.1). A node with an empty log has never acknowledged a leader, so it needs no delay.
+        # timeout, except in a leadership transfer. It may have acknowledged a heartbeat just before the restart, and that
+        # leader's lease relies on this delay (Section 6.4.1). A node with an empty log has never acknowledged a leader, so it
+        # needs no delay.
         self.ticks_since_leader = 0 if self.log.last_index else settings.election_timeout_ticks
         self.election_ticks = 0
         self.randomized_election_timeout_ticks = 0
@@ -194,8 +196,8 @@ class RaftState:
     def has_leader_contact(self) -> bool:
         """Whether this node is the leader, or had contact with a leader within the minimum election timeout (Section 4.2.3).
 
-        This stays true even if a message with a later term has reset `leader_id` since, because the old leader's lease still
-        relies on this node not voting (Section 6.4.1).
+        On a follower, this stays true even if a message with a later term has reset `leader_id` since, because the old leader's
+        lease still relies on this node not voting (Section 6.4.1).
         """
         return self.ticks_since_leader < self.settings.election_timeout_ticks
 

@@ -285,7 +285,8 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 # --- messages ------------------------------------------------------------------------------------
 #
-# The messages and their fields are named as in Ongaro's dissertation. Every message carries the sender's term (Section 3.3).
+# The messages and their fields are named as in Ongaro's dissertation. Every message carries the sender's term (Section 3.3),
+# except that a PreVote and a granted PreVoteResponse carry the term of the proposed election.
 
 
 class PreVote(msgspec.Struct, frozen=True):
@@ -347,6 +348,8 @@ class AppendEntriesResponse(msgspec.Struct, frozen=True):
 
     `prev_log_index` and `read_round` are copied from the request. `last_log_index` is the follower's last entry. `is_behind` is
     true if the follower could not serve clients as a leader (see `RaftNode.set_behind`).
+
+    The rejection of a request from an earlier term sets neither the conflict fields, nor `read_round`, nor `is_behind`.
     """
 
     term: int
@@ -424,8 +427,8 @@ class Role(Enum):
 class Install(msgspec.Struct, frozen=True):
     """An instruction to the storage layer: replace the log on disk with a snapshot, up to the snapshot's last entry.
 
-    `keep_suffix` is true if the log contains that entry. The entries after it are then kept. Otherwise the whole log is dropped,
-    and the next entry has the index `snapshot.index + 1`.
+    `keep_suffix` is true if the log on disk contains that entry. The entries after it are then kept. Otherwise the whole log on
+    disk is dropped, and the next entry has the index `snapshot.index + 1`.
     """
 
     snapshot: Snapshot

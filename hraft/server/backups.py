@@ -35,8 +35,9 @@ class ScheduledBackups(Service):
     `node()` returns the node to back up, or None until the node has joined its cluster. `run_in_thread` must use a dedicated
     thread, so that a slow backup disk does not delay the node's snapshots.
 
-    `report(problem)` is called with the reason if a backup has failed, or if no backup has succeeded for two intervals plus the
-    retry delay. It is called with an empty string after each successful backup.
+    `report(problem)` is called with the reason if a backup has failed, unless the cause is that there is no leader or that the
+    node is still joining. It is also called if no backup has succeeded for two intervals plus the retry delay. It is called with
+    an empty string after each successful backup.
 
     If `directory` is on the same disk as `data_directory`, a backup fails before the free space comes near `reserve_bytes`.
     """

@@ -30,7 +30,8 @@ class DiscoveryReply(msgspec.Struct, frozen=True):
     """A node's reply to a discovery request.
 
     `life` is a random id of the node's process, which changes with each restart. `sees` contains the sorted ids of all nodes that
-    replied in this node's last round of polling. It is empty if an expected node was missing.
+    replied in this node's last round of polling. It is empty unless this node accepted the founder (the node that creates the
+    cluster) in that round, which requires a reply from every expected node.
     """
 
     node_id: str

@@ -23,8 +23,8 @@ _log = Logger()
 
 #: Automatic garbage collection is disabled while the node has more clients (connections plus watches) than this.
 FEW_CLIENTS_COUNT: Final = 500
-#: How often the clients are counted. With many clients, each count is followed by a collection of the young generation, which
-#: visits only the objects that were created during the last interval.
+#: How often the clients are counted. With many clients, each count is followed by a collection of the young generation (except in
+#: free-threaded Python), which visits only the objects that were created during the last interval.
 INTERVAL_SECONDS: Final = 0.1
 #: How often the allocated memory blocks are counted. The more memory the process uses, the longer the count takes.
 MEMORY_INTERVAL_SECONDS: Final = 10.0

@@ -24,14 +24,14 @@ SILENCE_SECONDS = 10.0
 #: request has no effect if the node is a member already.
 JOIN_RESEND_SECONDS = 20.0
 
-#: While there is no leader, the node asks the nodes at --join for the members' addresses at this interval.
+#: While a starting node waits for a leader, it asks the nodes at --join for the members' addresses at this interval.
 SECONDS_BETWEEN_SEARCHES = 1.0
 #: If the cluster configuration has an outdated address for this node, the node asks the leader to update it at this interval.
 SECONDS_BETWEEN_REPORTS = 1.0
 #: The delay before the node retries a rejected address update. It keeps retrying because the cause may go away eventually.
 SECONDS_AFTER_REJECTION = 30.0
-#: A leader whose own address is outdated in the configuration transfers leadership after this time, so that another leader can
-#: verify the new address.
+#: A leader whose own address is outdated in the configuration transfers leadership after this time, unless it is the only voter,
+#: so that another leader can verify the new address. The delay doubles after each attempt.
 HAND_OVER_SECONDS = 5.0
 #: How long a stopping node waits until it has left its cluster (--leave-on-stop).
 LEAVE_TIMEOUT_SECONDS = 8.0
@@ -64,7 +64,10 @@ class ClusterJoin:
     # --- becoming a member -----------------------------------------------------------------------
 
     async def become_member(self) -> None:
-        """Send join requests until the node is a member. If it already is one, only look up the members' addresses.
+        """Send join requests until the node is a member. Do nothing without --join.
+
+        If the node has a log and already is a voter, or a read replica as `is_learner` requests, only look up the members'
+        addresses.
 
         Raises ChangeRefused if the join is rejected, and WrongPeer if the nodes at --join belong to another cluster.
         """
@@ -88,7 +91,11 @@ class ClusterJoin:
                 await deferLater(self._clock, JOIN_POLL_SECONDS)
 
     async def _check_members(self, client: JoinClient) -> None:
-        """Ask the nodes at --join for the members' addresses. Warn if they belong to another cluster, or none can be checked."""
+        """Ask the nodes at --join for the members' addresses.
+
+        Warn if one of those nodes belongs to another cluster, or if no other node of this cluster replies. Omit the warning if
+        this node refuses clients because of a possible split brain.
+        """
         node = self._node
         found = await client.find_members(node.cluster_id)
         self._suggest_addresses(found.addresses)
@@ -135,7 +142,7 @@ class ClusterJoin:
                 self._log_missing_voters()
 
     async def wait_until_serving(self) -> None:
-        """Wait while the node refuses clients because of a possible split brain (another cluster at an address in --join)."""
+        """Wait while the node refuses clients because of a possible split brain (another cluster at any member's --join)."""
         while self._node._pause.reason and self._node.removal is None:
             await deferLater(self._clock, JOIN_POLL_SECONDS)
 
@@ -170,8 +177,8 @@ class ClusterJoin:
     async def report_address(self) -> float:
         """Ask the leader to update this node's address in the cluster configuration, if that address is outdated.
 
-        The leader first checks that it can reach this node at the new address. Return the number of seconds to wait before the
-        next call.
+        The leader first checks that it can reach this node at the new address. So if this node is the leader and there are other
+        voters, it transfers leadership after a delay instead. Return the number of seconds to wait before the next call.
         """
         node = self._node
         configuration = node.status().configuration

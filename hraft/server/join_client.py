@@ -118,7 +118,7 @@ class JoinClient:
         """The client describes the last response of each target in `answers`, keyed by address, for the dashboard.
 
         `ask` sends requests with the node's credentials. `ask_without_login` sends them without credentials, and is used to poll
-        the targets. It may keep its connections open until `close_connections` is called.
+        which cluster each target belongs to. It may keep its connections open until `close_connections` is called.
         """
         self.close_connections = close_connections
         #: The id of this node in Raft. `choose_cluster` replaces it with the id that the cluster assigns.
@@ -243,7 +243,8 @@ class JoinClient:
         answers = await self._ask_all(self._status_of)
         #: The addresses that the responding nodes report for the voters of their cluster.
         reported_by_others: dict[str, str] = {}
-        #: The address that each responding node reports for itself. It takes precedence, because it is more recent.
+        #: The address that each other responding node of this cluster reports for itself. It takes precedence over
+        #: `reported_by_others`, because it is more recent.
         reported_by_itself: dict[str, str] = {}
         others, problems = [], []
         for target, answer in zip(self.targets, answers, strict=True):
@@ -277,11 +278,11 @@ class JoinClient:
         answer = await self._answer(target, "/v1/discovery", None, self._ask_without_login)
         with suppress(msgspec.ValidationError):
             return msgspec.convert(answer.body.get("claim"), ClusterClaim)
-        # The response has no valid `claim`: the target runs an earlier release, or is at its connection limit. Its
-        # X-Hraft-Cluster header still identifies its cluster.
+        # The response has no valid `claim`, for example because the target runs an earlier release or is overloaded. Its
+        # X-Hraft-Cluster header, if there is one, still identifies its cluster.
         cluster = "" if answer.body.get("code") == "stopping" else answer.cluster
-        # A member without an X-Hraft-Cluster header runs hraft 0.1. Ask it for its cluster id, and compute the header's value
-        # from that id.
+        # A member without an X-Hraft-Cluster header runs hraft 0.1. Ask it for its cluster id, with credentials, and compute the
+        # header's value from that id.
         if not cluster and answer.body.get("is_member") is True and (cluster_id := await self.cluster_id_at(target)):
             cluster = cluster_name(cluster_id).decode()
         if not cluster:

@@ -59,7 +59,7 @@ _MANY_LEASES_COUNT, _CHECK_SECONDS = 1_000, 0.05
 class LeaseTimes(msgspec.Struct, frozen=True):
     """The TTL and the remaining time of a lease, as measured by the leader.
 
-    `remaining_seconds` is 0 once the leader has proposed to end the lease.
+    `remaining_seconds` is 0 while the leader is in the process of ending the lease.
     """
 
     lease: int
@@ -83,8 +83,9 @@ _answers = msgspec.json.Decoder(LeaseTimes)
 class _Leadership:
     """The lease deadlines that this node keeps during one term as the leader.
 
-    `deadlines` maps each lease id to its deadline. `due` is a heap of (time, lease id) that contains each lease once. A
-    keep-alive updates only `deadlines`, so the time in the heap may be earlier than the real deadline.
+    `deadlines` maps each lease id to its deadline. `due` is a heap of (time, lease id) that contains each lease once, except
+    while the lease is being checked or ended. A keep-alive updates only `deadlines`, so the time in the heap may be earlier than
+    the real deadline.
     """
 
     __slots__ = ("changes_count", "deadlines", "due", "ending", "is_forgetting", "newest", "not_before", "undecided")
@@ -92,7 +93,7 @@ class _Leadership:
     def __init__(self) -> None:
         self.deadlines: dict[int, float] = {}
         self.due: list[tuple[float, int]] = []
-        #: The leases for which this leader has proposed an `ExpireLeases` entry.
+        #: The leases for which this leader has proposed an `ExpireLeases` entry, unless it is certain that the entry was dropped.
         self.ending: set[int] = set()
         #: The leases in `ending` whose proposal has an unknown outcome: its entry may still be committed at any time.
         self.undecided: set[int] = set()
@@ -112,8 +113,9 @@ class _Leadership:
 class LeaseClock:
     """Renews leases, and ends expired leases while its node is the leader.
 
-    Any node can call `keep_alive` and `times`, which send the request to the leader. The leader keeps a deadline for each lease
-    in memory, and sets a timer for the earliest one. When leases expire, it proposes an `ExpireLeases` log entry.
+    Any node can call `keep_alive` and `times`, which send the request to the leader. The leader keeps the deadlines in memory,
+    and sets a timer for the earliest one. When leases expire, it proposes an `ExpireLeases` log entry. From feature level 2 on,
+    the leases of keys with a TTL are an exception: the store keeps their deadlines, and `KeyExpiry` expires them.
 
     This object registers as an observer of the node, which then calls `leading` and `applied`.
     """
@@ -154,7 +156,7 @@ class LeaseClock:
         """Renew a lease for its whole TTL, counted from when the leader receives the request.
 
         Fails with LeaseNotFound if the lease does not exist. The caller should retry after the other failures: NotLeader,
-        ReadFailed, OutcomeUnknown, and ProposalDropped (the leader is in the process of ending the lease).
+        ReadFailed, OutcomeUnknown, and ProposalDropped (for example, while the leader is in the process of ending the lease).
         """
         return self._ask(_KeepAlive(lease))
 

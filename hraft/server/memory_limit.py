@@ -19,7 +19,8 @@ _STORE_COPIES_COUNT = 3
 #: The memory set aside for the interpreter, and for the store's history and sessions. It is a constant because the limits on
 #: history and sessions are the same on all nodes.
 _FIXED_BYTES = 160 * _MIB
-#: The connection limit is one connection for every _CONNECTION_BYTES of memory beyond the first _SMALL_NODE_BYTES.
+#: The connection limit is one connection for every _CONNECTION_BYTES of memory beyond the first _SMALL_NODE_BYTES, but at least
+#: `limits.HTTP_CONNECTIONS_LEAST_COUNT`.
 _SMALL_NODE_BYTES, _CONNECTION_BYTES = 1024 * _MIB, 64 * 1024
 
 

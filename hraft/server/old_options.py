@@ -1,7 +1,7 @@
 """Deprecated options of `twist hraft` from the preview releases.
 
-These options still work, but they log a warning and are not listed in `--help`. All code for them is in this module, apart from
-the calls in `hraft.server.options`.
+These options are still accepted and keep their meaning, except that --check-interval has no effect. They log a warning and are
+not listed in `--help`. All code for them is in this module, apart from the calls in `hraft.server.options`.
 """
 
 from __future__ import annotations

@@ -125,9 +125,9 @@ def configure_malloc() -> None:
 def end_at_once(reason: str, finish_log: Callable[[float], object] = lambda _: None, status: int = 1) -> NoReturn:
     """Write `reason` to stderr, and exit immediately with `status`, without running exit handlers.
 
-    `finish_log(timeout_seconds)` is called first to wait until the log is written. The reason for the exit may be a failed disk,
-    and the log and stderr may be on that disk. So write errors are ignored, and the process exits after EXIT_FLUSH_SECONDS even
-    if a write hangs.
+    Before the exit, `finish_log(timeout_seconds)` is called to wait until the log is written. The reason for the exit may be a
+    failed disk, and the log and stderr may be on that disk. So write errors are ignored, and the process exits after
+    EXIT_FLUSH_SECONDS even if a write hangs.
     """
     try:
         thread = Thread(target=_write_exit_reason, args=(reason, finish_log), daemon=True)
@@ -152,8 +152,8 @@ class LogFile(io.TextIOBase):
     Twisted writes its log in the reactor thread. A write that blocked there, for example on a full pipe, would stop Raft. A write
     that raised an exception could keep a node from exiting after its disk has failed.
 
-    Lines are dropped and counted if LOG_BACKLOG_LINES_COUNT lines are already queued, or if writing them fails. If the file is
-    deleted, it is created again.
+    Lines are dropped and counted if LOG_BACKLOG_LINES_COUNT lines are already queued, or if writing them fails. If a file that
+    was opened by name is deleted, it is created again.
     """
 
     def __init__(self, file: Any) -> None:

@@ -169,9 +169,9 @@ def users_in(node: NodeService) -> Mapping[str, User]:
 class ClusterUsers:
     """Keeps a node's `Logins` up to date with the users in the replicated store.
 
-    Before `Logins` checks credentials, it calls `_catch_up`. If the node's state may be too old, the login waits for a
-    linearizable read, which ensures that the node has applied all acknowledged changes to the users. Concurrent logins share one
-    such read.
+    Before `Logins` checks credentials, it calls `_catch_up`, except for cached credentials from the user file. If the node's
+    state may be too old, the login waits for a linearizable read, which ensures that the node has applied all acknowledged
+    changes to the users. Concurrent logins share one such read.
     """
 
     def __init__(self, node: NodeService, logins: Logins) -> None:
@@ -206,8 +206,8 @@ class ClusterUsers:
         own_seconds = self._node.age_seconds()
         if own_seconds is not None and own_seconds < age_seconds:
             return None
-        # This call comes from the callback of a login whose read has just failed. A request can be checked repeatedly, for
-        # example once for each part of a batch, and it should not wait for another read each time.
+        # Fail immediately if this call comes from the callback of a login whose read has just failed. A request can be checked
+        # repeatedly, for example once for each part of a batch, and it should not wait for another read each time.
         if self._has_just_failed:
             return succeed(False)
         waiting: Deferred[bool] = Deferred()
