@@ -180,7 +180,10 @@ class RecordDocument(KeyDocument, gc=False):
 
 
 class DeletedDocument(msgspec.Struct):
-    """The number of deleted keys, and the revision of the store afterwards. `prev` contains the deleted keys if requested."""
+    """The number of deleted keys, and the revision of the store afterwards.
+
+    `prev` is the record of the deleted key, if the client has requested it when deleting a single key.
+    """
 
     deleted: int
     revision: int

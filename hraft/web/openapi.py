@@ -62,7 +62,8 @@ _STATUS_OF: Final = {
 }
 
 
-#: The document describes only paths with these prefixes. This excludes the hraftd API, the metrics and the dashboard.
+#: The document describes only paths with these prefixes. This excludes the hraftd and etcd APIs, the metrics and the dashboard's
+#: files.
 _DESCRIBED: Final = ("/v1/", "/livez", "/readyz")
 _LOGINS: Final = {"password": {"type": "http", "scheme": "basic"}, "token": {"type": "http", "scheme": "bearer"}}
 

@@ -92,7 +92,7 @@ class LeaseAccess(msgspec.Struct, frozen=True, gc=False):
 
 
 class SessionAccess(msgspec.Struct, frozen=True, gc=False):
-    """A client session that a request uses. The user must own the session."""
+    """A client session that a request uses. The user must own the session, unless it has no owner; see `check_client`."""
 
     client: int
 
@@ -182,7 +182,8 @@ def check_not_future_id(touch: Touch, index: int) -> None:
     """Raise LeaseNotFound or Problem (409) if the id of a lease or session is greater than the log index `index`.
 
     The id of a lease or session is the index of the log entry that creates it, so a client can guess a future id. By the time the
-    request is executed, that id could belong to another user. A lower id that is unknown has expired, and needs no protection.
+    request is executed, that id could belong to another user. An unknown id up to `index` needs no protection, because no new
+    lease or session can get that id.
     """
     if isinstance(touch, LeaseAccess) and touch.lease > index:
         raise LeaseNotFound(f"lease {touch.lease} does not exist yet")

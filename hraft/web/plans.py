@@ -55,9 +55,10 @@ Answer: TypeAlias = "T | Steps[T] | Plan[T]"
 class Freshness(msgspec.Struct, frozen=True):
     """How recent the data of a read must be.
 
-    If `level` is None, the read is a stale read: the node responds from its local data without contacting the leader. A stale
-    read is refused if the local data is older than `max_lag_ms`, or if its revision is below `min_revision`. With `shows_age`,
-    the response reports the age of the data in a header.
+    If `level` is None, the read is a stale read: the node responds from its local data without contacting the leader.
+
+    The other fields apply only to a stale read with `shows_age`. The response to such a read reports the age of the data in a
+    header. The read is refused if the local data may be older than `max_lag_ms`, or if its revision is below `min_revision`.
     """
 
     level: ReadLevel | None = ReadLevel.LINEARIZABLE

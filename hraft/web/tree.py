@@ -64,7 +64,9 @@ def node_api(
 
     - `leases` renews leases. It is None if the node runs an application's own state machine. The API then has no endpoints for
       keys.
-    - `forward` makes followers forward writes under /key to the leader. Writes under /v1 are always forwarded.
+    - `forward` makes followers forward writes under /key to the leader. Writes under /v1 are forwarded regardless of it,
+      unless the client asks for a redirect.
+    - `guard` authenticates requests and checks permissions. If it is None, every client has full access.
     - `backups` returns the status of scheduled backups.
     - `join_answers` maps each address in --join to its last response. The dashboard shows these responses.
     - `claim` returns the description of this node's cluster. Nodes that list this node in their --join poll that description to

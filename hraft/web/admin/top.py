@@ -67,7 +67,10 @@ class RequestsDocument(msgspec.Struct):
 
 
 class Sample:
-    """An observer that collects request statistics during one call of /v1/requests."""
+    """An observer that collects request statistics during one call of /v1/requests.
+
+    It ignores streamed responses, and the calls of /v1/requests itself.
+    """
 
     def __init__(self) -> None:
         self._count = 0
@@ -102,7 +105,10 @@ class Sample:
 
 
 def _prefixes(answered: Answered) -> Iterable[str]:
-    """Return the top-level prefixes of the keys that a request used: each key up to and including its first slash."""
+    """Return the top-level prefixes of the keys that a request used: each key up to and including its first slash.
+
+    A key without a slash is its own prefix. The result is empty if the body is larger than `_PARSED_BODY_BYTES`.
+    """
     if len(answered.request.body) > _PARSED_BODY_BYTES:
         return ()
     try:

@@ -1,7 +1,7 @@
 """The endpoints for user management.
 
-/v1/users lets admins manage the users of the cluster. /v1/user lets any user see their own permissions and change their own
-password.
+/v1/users lets admins manage the users of the cluster. /v1/user lets any user see their own permissions. Users who are stored in
+the cluster and have a password can also change that password there.
 
 The node that receives a password hashes it in a worker thread. So the plain password never reaches the Raft log or another node.
 """

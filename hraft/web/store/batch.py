@@ -1,7 +1,8 @@
 """`POST /v1/batch`: several small, independent requests in one HTTP request.
 
 A batch is not a transaction. Each request in it, called a *part*, goes through `Api.answer` as if it had been sent alone. So each
-part has its own permission check, Idempotency-Key, log entry, status, metrics and line in the access log.
+part has its own permission check, Idempotency-Key, status, metrics and line in the access log, and each write has its own Raft
+log entry.
 """
 
 from __future__ import annotations
@@ -28,8 +29,8 @@ from hraft.web.plans import Call
 from hraft.web.routing import Endpoint
 
 _EXAMPLE: Final = 'JSON like {"requests":[{"method":"GET","path":"/v1/kv/a"}]}'
-#: Paths and header values are restricted as in an HTTP request line or header. In particular, a line break in a path would let a
-#: client forge lines in the access log.
+#: Paths and header values are limited in length, as in an HTTP request line or header. A path may contain only visible ASCII
+#: characters, because a line break would let a client forge lines in the access log.
 _Target = Annotated[str, msgspec.Meta(pattern=r"^/[!-~]*$(?!\n)", max_length=16 * 1024)]
 _HeaderValue = Annotated[str, msgspec.Meta(max_length=1024)]
 _HEADER_NAMES: Final = {name: name.lower().encode() for name in ("If-Match", "If-None-Match", "Idempotency-Key")}

@@ -157,7 +157,7 @@ class LeaseApi:
     @app.route("/v1/leases/<id>", methods=["GET"])
     @Endpoint(READER, "A lease, its remaining time and its keys", responses={200: LeaseDocument}, problems=("lease_not_found",))
     def get(self, request: Request, id: bytes) -> Plan[Response]:  # noqa: A002 (its name in OpenAPI)
-        """Return a lease with its remaining time and the first page of its keys."""
+        """Return a lease with its remaining time and its first keys in byte order, at most `limits.PAGE_KEYS_COUNT` of them."""
         NO_PARAMETERS.of(request)
         lease = number_in(id, "lease")
         touches = (LeaseAccess(lease, shows_keys=True),)

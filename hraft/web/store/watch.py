@@ -38,7 +38,8 @@ class WatchRequest:
 
     The watch receives the changes after the revision `since`, or only new changes if `since` is None.
 
-    If `is_stale` is true, the watch starts from this node's latest revision, without a request to the leader.
+    If `is_stale` is true, the watch starts without a request to the leader. If `since` is None, it then starts from this node's
+    latest revision.
     """
 
     filter: WatchFilter
@@ -112,7 +113,7 @@ class WatchApi:
         problems=("compacted", "too_many_watchers"),
     )
     def get(self, request: Request) -> Plan[Response]:
-        """Start a watch, after waiting if necessary until this node has applied the revision at which the watch starts."""
+        """Start a watch. Unless the level is stale, first wait until this node has the revision at which the watch starts."""
         watch = watch_request(request)
 
         async def ask(node: NodeService) -> Response:

@@ -41,13 +41,15 @@ from hraft.web.bodies import KeyDocument, RecordDocument, fill, record_document
 WATCH_ROUND_EVENTS_COUNT = 1000
 #: The total size of the events, with their keys and values, after which a delivery round ends.
 WATCH_ROUND_BYTES = 256 * 1024
-#: The longest pause between two delivery rounds. After a round, the hub waits as long as that round took, up to this limit. So
-#: changes that arrive in quick succession are sent together in one round.
+#: The longest pause before the hub delivers new changes. After a delivery round, the hub waits as long as that round took, up to
+#: this limit. So changes that arrive in quick succession are sent together in one round. The rounds that work off a backlog
+#: follow each other without this pause.
 WATCH_REST_SECONDS = 0.05
-#: The number of revisions in a block. A lagging watcher skips a whole block if none of its keys changed in that block.
+#: The number of revisions in a block. A lagging watcher can skip a whole block if none of its keys changed in that block.
 WATCH_BLOCK_REVISIONS_COUNT = 256
 #: With at least this many watchers, the hub indexes the changed keys of each block of revisions, so that lagging watchers can
-#: skip blocks. With fewer watchers, it is cheaper for each watcher to scan the changes itself.
+#: skip blocks. With fewer watchers, it is cheaper for each watcher to scan the changes itself. Watchers that share a connection
+#: use the index regardless of their number.
 WATCH_CROWD_COUNT = 32
 #: How often the hub checks for idle groups, which need a progress message, and for clients that have stopped reading.
 WATCH_CHECK_SECONDS = 1.0
@@ -298,7 +300,10 @@ class Store(Protocol):
 
 
 class Stream(Protocol):
-    """The connection of one watcher. It calls `Hub.is_full` when its write buffer fills, and `Hub.has_room` when it drains."""
+    """The connection of one watcher. It calls `Hub.is_full` when its write buffer fills, and `Hub.has_room` when it drains.
+
+    A stream that shares its write buffer with other watchers calls only `Hub.outlet_has_room`.
+    """
 
     @property
     def is_full(self) -> bool:
@@ -477,7 +482,8 @@ class Hub:
             if not queue:
                 del self._queues[watcher.outlet]
         if self._behind.pop(watcher, self) is not self:
-            # The removed watcher was next to write to its shared outlet, so pass that turn on to the next waiting watcher.
+            # If the removed watcher shared a write buffer (outlet), it had the turn to write to that buffer. Pass the turn on to
+            # the next watcher that waits for the buffer.
             self.outlet_has_room(watcher.outlet)
         self._ahead.pop(watcher, None)
         self._full.pop(watcher, None)
@@ -573,10 +579,10 @@ class Hub:
             self._disconnect(watcher, stopping())
 
     def _rounds(self) -> Steps[None]:
-        """Run delivery rounds until the changes up to the store's current revision have been sent.
+        """Run delivery rounds until all changes that the store had at the start of this job have been sent.
 
-        Several rounds can run in one event loop iteration. So the time budget limits the work in an iteration, and not the size
-        of a round.
+        Several rounds can run in one event loop iteration. So the work in an iteration is limited by the time budget, not by the
+        size of a round.
         """
         revision = self._store().revision
         yield from self._round()
@@ -669,7 +675,10 @@ class Hub:
             yield from self._send(group, data, revision)
 
     def _send(self, group: _Group, data: bytes, revision: int) -> Steps[None]:
-        """Send `data`, which contains the group's changes up to `revision`, to each member of the group."""
+        """Send `data`, which contains the group's changes up to `revision`, to the members of the group.
+
+        A member whose shared write buffer is full is skipped: it leaves the group, and waits for the buffer to drain.
+        """
         group.sent_seconds = self.clock.seconds()
         for watcher in list(group.members):
             if watcher.group is not group:
@@ -705,8 +714,9 @@ class Hub:
     def _continue(self, watcher: Watcher) -> None:
         """Decide what a watcher that is not in a group does next.
 
-        If its own write buffer is full, it waits for the buffer to drain. If it is lagging, it is scheduled to catch up. If it is
-        exactly at the hub's position, it joins its group. If it is ahead, it waits for the end of a delivery round.
+        If its own write buffer is full, it waits for the buffer to drain. If it is behind `_target`, the end of the latest
+        delivery round, it is scheduled to catch up. Otherwise it joins its group if it is exactly at the hub's position, and
+        waits for the end of a delivery round if it is ahead.
         """
         if watcher.outlet is None and watcher.stream.is_full:
             self.is_full(watcher)
