@@ -1,4 +1,4 @@
-"""Recognizes checkpoints: keys in which hraft records the progress of a job. The manual also calls them marks.
+"""Recognizes checkpoints: keys in which hraft records the progress of a job.
 
 There are three kinds: the last completed period of a `once` job, the last run of a Celery beat task, and the counter of a rate
 limit whose window is too long for a ttl. If a checkpoint is deleted or rolled back, a job runs twice. A checkpoint is an ordinary

@@ -35,7 +35,8 @@ HTTP_GRACE_SECONDS = 0.1
 #: How long a node at its connection limit waits for the request of a guest (a connection accepted beyond the limit). A gRPC guest
 #: may start calls for this long.
 GUEST_SECONDS = 2.0
-#: How many guests (connections accepted beyond the connection limit) may be open. They count towards HTTP_REFUSED_COUNT.
+#: How many guests (connections accepted beyond the connection limit) may be open, not counting SPARE_GUESTS_COUNT. All guests
+#: count towards HTTP_REFUSED_COUNT.
 GUESTS_COUNT = limits.HTTP_REFUSED_COUNT * 3 // 4
 #: How many of the guests may use gRPC. The limit is lower, because a gRPC client reconnects as soon as its guest connection is
 #: closed, even if it has no call to make. After a refusal, it pauses before it reconnects.

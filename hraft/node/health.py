@@ -278,7 +278,7 @@ class DiskSpace:
     """
 
     def __init__(self, environment: Environment, alarms: Alarms, checked: Callable[[], None] = lambda: None) -> None:
-        """`checked()` is called after each measurement, and when the disk becomes full or has room again."""
+        """`checked()` is called after each successful measurement, and when the disk becomes full or has room again."""
         self._checked = checked
         precautions = environment.precautions
         self._node_id = environment.node_id

@@ -43,7 +43,7 @@ def explain_drop(state: RaftState, theirs: Entry) -> None:
 def explain_replacement(state: RaftState, snapshot_index: int) -> None:
     """Store in `state.decision` that a snapshot replaces the whole log, unless the log is empty.
 
-    The text does not state which of the replaced entries the snapshot contains.
+    That message does not state which of the replaced entries the snapshot contains.
     """
     if state.log.last_index:
         snapshot = f"a snapshot of the leader {state.leader_id} up to entry {snapshot_index}"

@@ -107,9 +107,9 @@ class Configuration(msgspec.Struct, frozen=True):
 
         `is_replica` marks a learner as a replica, which is not promoted automatically. A voter cannot become a replica.
 
-        The caller has checked that the node responds at `address`. So if another member is listed with that address, the other
-        member must have moved, too. The two members then swap addresses, until the other member's real address is known. This
-        lets any number of members exchange their addresses.
+        The caller has checked that the node responds at `address`. So if another member is listed with that address, that member
+        must have moved away. The two members then swap addresses, until the other member's real address is known. This lets any
+        number of members exchange their addresses.
 
         Raises ChangeRefused if the id was removed, if a new node has the address of a member, if a voter would become a replica,
         or if the cluster would have too many members.

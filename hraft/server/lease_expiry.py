@@ -16,8 +16,8 @@ are the reasons:
   proposed again a moment later.
 - A deposed leader may still propose to end leases, but its entries are never committed, and it drops all its deadlines.
 
-From feature level 2 on, this module does not time the leases of keys with a TTL; `hraft.server.key_expiry` expires those.
-docs/http-api.md#leases describes how late a lease may end.
+From feature level 2 on, this module does not time the leases of keys with a TTL; `hraft.server.key_expiry` expires those by the
+store's time. docs/http-api.md#leases describes how late a lease may end.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`hraft deploy`: writes configuration files for systemd, Prometheus and Grafana, from the templates in `hraft/deploy/`."""
+"""`hraft deploy`: writes files for systemd, Kubernetes, Prometheus and Grafana, from the templates in `hraft/deploy/`."""
 
 from __future__ import annotations
 

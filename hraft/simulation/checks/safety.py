@@ -121,8 +121,9 @@ class MessageChecks(Observer):
 
     def _check_transfer(self, node: SimulatedNode, envelope: Envelope | ChunkEnvelope) -> None:
         if envelope.message.term != node.state.term:
-            # A leader of a later term changed this node's log in the same event loop iteration in which this node queued the
-            # TimeoutNow message. There is nothing to check, because the transfer target ignores the outdated message.
+            # This node moved to a later term in the same event loop iteration in which it queued the TimeoutNow message, so a
+            # later leader may have changed its log. There is nothing to check, because the transfer target ignores the outdated
+            # message.
             return
         last = node.state.log.last
         target, leading = self._nodes[envelope.to], node.state.leadership
