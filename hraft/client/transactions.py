@@ -8,10 +8,11 @@
 
 from __future__ import annotations
 
+import logging
 import re
-import warnings
 from collections.abc import Sequence
 from datetime import timedelta
+from functools import cache
 from math import ceil, isfinite
 from operator import index
 from typing import TYPE_CHECKING, Generic, Literal, NoReturn, SupportsIndex, TypeAlias, TypeVar
@@ -100,6 +101,12 @@ class Comparison(Struct, frozen=True):
         )
 
 
+@cache
+def _warn_of_byte_order() -> None:
+    """Log a warning, once per process. A Python warning would break a right program that runs with `-W error`."""
+    logging.getLogger("hraft").warning("%s. This does not matter if all the numbers have the same length", _BYTE_ORDER)
+
+
 class _Side(Generic[_Operand]):
     """The left side of a comparison, with Python's comparison operators."""
 
@@ -117,7 +124,7 @@ class _Side(Generic[_Operand]):
             raise TypeError(f"value must be compared to bytes or str, and not to {operand!r}. Note that {_BYTE_ORDER}")
         value = to_bytes(operand)
         if relation in ("<", ">") and _UNPADDED_NUMBER.fullmatch(value):
-            warnings.warn(f"{_BYTE_ORDER}, or pad all numbers with zeros to one length", RuntimeWarning, stacklevel=3)
+            _warn_of_byte_order()
         return Comparison(self._key, self._target, relation, value, self._is_prefix)
 
     def __eq__(self, operand: _Operand) -> Comparison:  # type: ignore[override]
@@ -149,9 +156,9 @@ class Compare:
     The attributes are `value`, `version`, `create_revision`, `mod_revision` and `lease`. The operators are `==`, `!=`, `<` and
     `>`.
 
-    **Values are compared byte by byte, and not as numbers**, so `"5" > "19"` is true. `<` and `>` warn if their operand is a
-    number without leading zeros. To check a number, read the key, test the number in Python, and compare the key's `mod_revision`
-    in the transaction.
+    **Values are compared byte by byte, and not as numbers**, so `"5" > "19"` is true. The client logs a warning the first time that
+    `<` or `>` gets a number without leading zeros. To check a number, read the key, test the number in Python, and compare the
+    key's `mod_revision` in the transaction. Numbers of one fixed length, such as dates, can be compared directly.
     """
 
     def __init__(self, key: str | bytes, is_prefix: bool = False) -> None:

@@ -29,6 +29,7 @@ from hraft import (
     AsyncioClient,
     BlockingClient,
     Compare,
+    Comparison,
     Credentials,
     HraftError,
     Increment,
@@ -137,7 +138,8 @@ def _admission(key: str, window: _Window, limit: int, expiry: int, amount: int) 
     highest_count = limit - amount - floor(window.previous_count * window.previous_ttl_seconds / expiry)
     if window.current_count > highest_count:
         return None
-    has_room = Compare(key).value < str(_ZERO + min(highest_count, _ZERO) + 1)
+    # All counters have the same number of digits, so their byte order is their numeric order. `Compare` would warn about it.
+    has_room = Comparison(key.encode(), "value", "<", b"%d" % (_ZERO + min(highest_count, _ZERO) + 1))
     first_hit = Put(key, str(_ZERO + amount), ttl_seconds=_ttl_seconds(2 * expiry))
     return Txn([Compare(key).version == 0], [first_hit], [Txn([has_room], [Increment(key, amount)])])
 

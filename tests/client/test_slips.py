@@ -2,7 +2,6 @@
 
 import copy
 import pickle
-import warnings
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from unittest.mock import patch
@@ -12,7 +11,7 @@ import pytest
 import hraft
 from hraft import BlockingClient, Compare, Fence, Incumbent, Put
 from hraft.auth.logins import _MISSING
-from hraft.client import errors
+from hraft.client import errors, transactions
 from hraft.client.drivers.interface import NotSent
 
 FENCE = Fence(b"k", 1)
@@ -61,17 +60,13 @@ def test_the_advice_adds_no_attribute_and_keeps_copies_working():
     assert leader == copy.deepcopy(leader) == pickle.loads(pickle.dumps(leader))
 
 
-def test_ordering_a_number_as_bytes_warns_at_the_line_of_the_program():
-    with pytest.warns(RuntimeWarning, match="byte by byte") as caught:
-        comparison = Compare("stock").value > "19"
-    assert (b"19", __file__) == (comparison.operand, caught[0].filename)
-
-
-def test_other_comparisons_of_values_do_not_warn():
+def test_only_ordering_an_unpadded_number_logs_a_warning_and_only_once(caplog):
+    transactions._warn_of_byte_order.cache_clear()
     value = Compare("a").value
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
-        assert len([value == "19", value != "19", value > "0019", value < "2027-03-01", value > "a"]) == 5
+    comparisons = [value == "19", value != "19", value > "0019", value < "2027-03-01", value > "a"]
+    assert caplog.messages == []
+    comparisons += [value > "19", value < "-3"]
+    assert ["byte by byte" in message for message in caplog.messages] == [True]
 
 
 def test_a_missing_login_has_advice_for_python():

@@ -11,7 +11,7 @@ from datetime import datetime, timezone
 import msgspec
 
 from hraft import BlockingClient, Credentials, Increment
-from hraft.cli.store.checkpoints import is_mark
+from hraft.client.checkpoints import checkpoint_position
 from hraft.contrib.celery import _LastRun
 from tests.support.paths import ROOT
 from tests.support.processes import PATIENT, ProcessCluster, wait_until
@@ -95,4 +95,4 @@ def story(cluster: ProcessCluster) -> None:
 
 def test_what_beat_stores_is_a_mark() -> None:
     run = _LastRun(datetime(2027, 3, 1, tzinfo=timezone.utc), 1, None, True)
-    assert is_mark(b"celery/shop/runs/mail", msgspec.json.encode(run))
+    assert checkpoint_position(b"celery/shop/runs/mail", msgspec.json.encode(run)) is not None

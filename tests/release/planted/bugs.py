@@ -60,7 +60,7 @@ BUGS = (
         "    state.campaign = Campaign(term=state.term, is_transfer=is_transfer)\n    _request_votes(state, state.campaign)\n",
         "    state.campaign = Campaign(term=state.term, votes={state.node_id: True}, is_transfer=is_transfer)\n"
         "    _request_votes(state, state.campaign)\n"
-        "    _count(state, state.campaign)\n",
+        "    _count_votes(state, state.campaign)\n",
     ),
     bug(
         "E3+E1b",

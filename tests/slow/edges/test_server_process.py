@@ -67,7 +67,7 @@ HOPELESS = {
 def test_process_ends_although_handlers_fail(hopeless: str) -> None:
     """A node whose disk failed must end, or its supervisor never starts it again."""
     script = (
-        "import os, sys, threading; from hraft import process; finish_log = lambda seconds: None\n"
+        "import os, sys, threading; from hraft.server import process; finish_log = lambda seconds: None\n"
         f"{hopeless}\nprocess.end_at_once('the disk failed', finish_log)"
     )
     assert subprocess.run([sys.executable, "-c", script], timeout=120, stderr=subprocess.DEVNULL).returncode == 1

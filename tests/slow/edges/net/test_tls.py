@@ -14,7 +14,7 @@ from tests.support import certificates
 from tests.support.requirements import needs_posix, needs_program
 
 
-def signed_by_openssl(folder: Path, extensions: str) -> certificates.Made:
+def signed_by_openssl(folder: Path, extensions: str) -> certificates.CreatedFiles:
     """A certificate of the tests' authority, signed by the openssl command with these extensions."""
     ca = Path(certificates.ca())
     key, request, made = (folder / name for name in ("key.pem", "request.pem", "made.pem"))
@@ -25,7 +25,7 @@ def signed_by_openssl(folder: Path, extensions: str) -> certificates.Made:
         f"-extfile {folder}/extensions -out {made}",
     ):
         subprocess.run(["openssl", *command.split()], check=True, capture_output=True)
-    return certificates.Made(str(made), str(key), certificates.node("localhost").expires_at)
+    return certificates.CreatedFiles(str(made), str(key), certificates.node("localhost").expires_at)
 
 
 @needs_program("openssl")
