@@ -391,7 +391,7 @@ class HandshakeFailed(HraftError):
 
 
 class BadAddress(RequestFailed):
-    """An address does not have the form host:port, :port, [v6]:port or an endpoint string."""
+    """An address is invalid. The valid forms are host:port, :port, [v6]:port and Twisted endpoint strings."""
 
     code = "bad_address"
     status = 400

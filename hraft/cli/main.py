@@ -314,7 +314,7 @@ Exit codes:
 @click.option(
     "--token-file",
     envvar="HRAFT_TOKEN_FILE",
-    help="File with a token instead of a user and password; - for stdin.  [env: HRAFT_TOKEN_FILE, HRAFT_TOKEN]",
+    help="File with a token, which replaces the user and password; - for stdin.  [env: HRAFT_TOKEN_FILE, HRAFT_TOKEN]",
 )
 @click.option("--json", "is_json", is_flag=True, help="Print one JSON object per line, for scripts.")
 @click.option(

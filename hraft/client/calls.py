@@ -99,7 +99,7 @@ class Calls:
             return None
 
     async def ttl(self, key: Key) -> float | None:
-        """Return the seconds until a key expires, either by its time to live or with its lease.
+        """Return the seconds until a key expires, because either its time to live or its lease runs out.
 
         Return None if the key does not expire, or does not exist.
         """
@@ -150,7 +150,10 @@ class Calls:
         return encoding.read_page(check_success(await self._call(Request("GET", "/v1/kv", query))).body, None).count
 
     async def items(self, prefix: Key | None = None, **options: Any) -> AsyncIterator[KeyValue]:
-        """Iterate over all selected keys, with the options of `get_many`. Each page may be read at a different revision."""
+        """Iterate over all selected keys. The options are those of `get_many`.
+
+        The keys are fetched in pages, and each page may be read at a different revision.
+        """
         async for pairs in self._pages(prefix, options):
             for pair in pairs:
                 yield pair
@@ -251,7 +254,7 @@ class Calls:
         raise Unavailable(f"other clients have changed the key {_shown(key)} before each attempt to increment it")
 
     async def delete(self, key: Key, *, if_revision: int | None = None, want_previous: bool = False) -> DeleteResult:
-        """Delete a key. A missing key is not an error, except with `if_revision`, which then raises ConditionFailed."""
+        """Delete a key. A missing key is not an error, unless you pass `if_revision`: the call then raises ConditionFailed."""
         query = query_of([("prev", None)] if want_previous else [])
         key = to_bytes(key, "a key")
         request = Request("DELETE", key_path(key), query, if_match(if_revision), is_redirected=True)
@@ -264,7 +267,7 @@ class Calls:
             return DeleteResult(0, int(response.headers.get("x-hraft-revision", "0")))
 
     async def delete_prefix(self, prefix: Key, *, all_keys: bool = False) -> DeleteResult:
-        """Delete the keys with the prefix atomically.
+        """Atomically delete all keys that begin with `prefix`.
 
         An empty prefix selects every key in the store, including locks, and requires `all_keys=True`. Raises LimitReached.
         """
@@ -285,7 +288,7 @@ class Calls:
     async def txn(
         self, compare: Sequence[Comparison] = (), then: Sequence[Operation] = (), otherwise: Sequence[Operation] = ()
     ) -> TxnResult:
-        """Execute `then` if all comparisons are true, and `otherwise` if not, atomically."""
+        """Run an atomic transaction: execute `then` if all comparisons are true, and `otherwise` if not."""
         return await self._transact(transaction_document(compare, then, otherwise))
 
     async def _transact(self, document: dict[str, Any]) -> TxnResult:
@@ -325,7 +328,7 @@ class Calls:
         return Watch(stream)
 
     async def lease_times(self, lease: int) -> LeaseTimes:
-        """Return the remaining time of a lease, and its keys. Raises LeaseNotFound."""
+        """Return a lease's remaining time and the keys that are attached to the lease. Raises LeaseNotFound."""
         return encoding.read_lease(check_success(await self._call(Request("GET", lease_path(lease)))).body)
 
     async def leases(self) -> tuple[LeaseListed, ...]:

@@ -133,7 +133,10 @@ class Change(Struct, frozen=True):
 
 
 class LeaseTimes(Struct, frozen=True):
-    """A lease's time to live and remaining time, as seen by the leader. Only `lease_times` fills in `keys`."""
+    """A lease's time to live and remaining time, as seen by the leader.
+
+    `keys` is empty, except in the result of `lease_times`.
+    """
 
     lease: int
     ttl_seconds: float
@@ -150,7 +153,10 @@ class LeaseListed(Struct, frozen=True):
 
 
 class Member(Struct, frozen=True):
-    """A member of the cluster. `lag_count` and `last_contact_seconds` are None if the responding node does not have them."""
+    """A member of the cluster.
+
+    The leader measures `lag_count` and `last_contact_seconds`. They are None if the node that responded lacks these values.
+    """
 
     node_id: str
     raft_address: str

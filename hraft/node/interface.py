@@ -25,13 +25,13 @@ NEEDED_BYTES = 256 * 1024 * 1024
 class StateMachine(Protocol):
     """A deterministic state machine. All methods except `restored` are called in the reactor thread.
 
-    It may have an optional method `canonical_lines()`. This is used like `snapshot`, but must return the same lines in the same
-    order for equal states. If the method exists, the members regularly compare their states to detect corruption
+    A state machine may have a method `canonical_lines()`. This method is used like `snapshot`, but must return the same lines in
+    the same order for equal states. If the method exists, the members regularly compare their states to detect corruption
     (docs/errors.md#state_differs). Often, `canonical_lines = snapshot` is enough.
 
-    It may also have a method `check(command)`, which raises BadCommand for a command that `apply` does not support, so that such
-    a command never reaches the log. The leader calls `check` for each command. During an upgrade of hraft, a follower also calls
-    it before forwarding a command.
+    A state machine may also have a method `check(command)`, which raises BadCommand for a command that `apply` does not support,
+    so that such a command never reaches the log. The leader calls `check` for each command. During an upgrade of hraft, a
+    follower also calls it before forwarding a command.
     """
 
     def apply(self, index: int, command: bytes) -> Any:
@@ -95,7 +95,7 @@ class Timing(msgspec.Struct, frozen=True):
 
 
 class SnapshotPolicy(msgspec.Struct, frozen=True):
-    """When a node takes a snapshot, how much of the log it keeps afterwards, and in what chunks it sends a snapshot.
+    """The settings for snapshots: when a node takes one, how much of the log it keeps, and the chunk size for sending one.
 
     With the default value of `log_bytes`, the log of a large key-value store may grow to the size of the store before a snapshot
     is taken. `chunk_bytes` must not exceed its default.

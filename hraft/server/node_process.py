@@ -29,9 +29,9 @@ class NodeProcess:
     Port 0 selects a free port at the first start. The output of the process is appended to `log_path`, next to the data
     directory. The node exits when the process that started it ends, even if that process is killed.
 
-    To share one node and its data among the tests of a module, write a fixture with `with NodeProcess(directory) as node: yield
-    node`, and pass `node.url` to the clients. With pytest-twisted, use `TwistedClient`, because `BlockingClient` refuses to block
-    the reactor thread.
+    To share one node and its data among the tests of a module, write a module-scoped fixture that contains `with
+    NodeProcess(directory) as node: yield node`, and pass `node.url` to the clients. With pytest-twisted, use `TwistedClient`,
+    because `BlockingClient` refuses to block the reactor thread.
     """
 
     def __init__(self, directory: Path, *options: str, http_port: int = 0, raft_port: int = 0) -> None:

@@ -49,7 +49,9 @@ def _node_id(context: click.Context, parameter: click.Parameter, value: str | No
 @pass_session
 @offline
 def backup(session: Session, file: str) -> None:
-    """Write a consistent backup of the store to FILE, with all writes that were acknowledged before the command began.
+    """Write a consistent backup of the store to FILE.
+
+    The backup contains all writes that were acknowledged before the command began.
 
     The data is written to FILE.writing, verified, and then renamed, which replaces an older FILE. If FILE is -, the verified data
     is written to stdout.
@@ -126,16 +128,16 @@ def _back_up(session: Session, path: str) -> tuple[Snapshot, int]:
     default="localhost:12000",
     show_default=True,
     callback=_address,
-    help="Raft address of this node for the other nodes.",
+    help="Raft address at which the other nodes reach this node.",
 )
 @click.option("--no-users", is_flag=True, help="Do not restore the users, for example if the backup is from another cluster.")
 @pass_session
 @offline
 def restore(session: Session, file: str, directory: str, node_id: str | None, raddr: str, no_users: bool) -> None:
-    """Create a new cluster with one node in DIRECTORY from the backup FILE.
+    """Create a new one-node cluster from the backup FILE. The node's data is written to DIRECTORY.
 
-    If FILE is -, the backup is read from stdin. Afterwards, start this node, and let the other nodes join it with empty data
-    directories. Leases restart with their full lifetime, and client sessions are removed.
+    If FILE is -, the backup is read from stdin. Afterwards, start this node, and let the other nodes join it. Their data
+    directories must be empty. Leases restart with their full lifetime, and client sessions are removed.
     """
     with seekable(file, directory) as path:
         made = restored_from(path, directory, node_id or raddr, raddr, not no_users)
@@ -178,15 +180,19 @@ def _is_local(raft_address: str) -> bool:
 @click.command()
 @click.argument("directory")
 @click.argument("new_directory", required=False)
-@click.option("--raddr", callback=_address, help="Raft address of this node for the other nodes.  [default: unchanged]")
+@click.option("--raddr", callback=_address, help="Raft address at which the other nodes reach this node.  [default: unchanged]")
 @click.option("--skip-unsupported", is_flag=True, help="Leave out commands in the log that this version cannot apply.")
-@click.option("--application", is_flag=True, help="The node has its own state machine: copy its commands unchanged.")
+@click.option(
+    "--application", is_flag=True, help="For a node with a custom state machine: copy the commands in its log unchanged."
+)
 @pass_session
 @offline
 def recover(
     session: Session, directory: str, new_directory: str | None, raddr: str | None, skip_unsupported: bool, application: bool
 ) -> None:
-    """Create a new cluster after a permanent loss of the majority, from the data of a remaining node in DIRECTORY.
+    """Create a new cluster from the data of a surviving node.
+
+    Use this command if a majority of the voters is permanently lost. DIRECTORY is the data directory of the surviving node.
 
     The cluster is created in NEW_DIRECTORY. Without NEW_DIRECTORY, the command only prints what DIRECTORY contains and what may
     be lost. DIRECTORY is never changed.

@@ -31,7 +31,7 @@ def _end_where_damaged(session: Session, contents: Contents) -> None:
 @pass_session
 @offline
 def verify(session: Session, directory: str) -> None:
-    """Check all files in DIRECTORY. Print each problem with its solution; exit code 1 if a node would not start."""
+    """Check all files in DIRECTORY. Print each problem with its solution; exit code 1 if a node could not start from it."""
     with held(directory) as path:
         contents = read_contents(path)
     verdicts, printing = diagnose_contents(contents), session.printing
@@ -49,8 +49,8 @@ def verify(session: Session, directory: str) -> None:
 
 @log.command()
 @click.argument("directory")
-@click.option("--from", "first_index", type=click.IntRange(min=1), help="First entry.")
-@click.option("--to", "last_index", type=click.IntRange(min=1), help="Last entry.")
+@click.option("--from", "first_index", type=click.IntRange(min=1), help="Index of the first entry to print.")
+@click.option("--to", "last_index", type=click.IntRange(min=1), help="Index of the last entry to print.")
 @pass_session
 @offline
 def cat(session: Session, directory: str, first_index: int | None, last_index: int | None) -> None:
@@ -116,16 +116,18 @@ def _counted(contents: Contents) -> dict[str, Any]:
 
 @log.command()
 @click.argument("directory")
-@click.option("--to-index", type=click.IntRange(min=1), help="Show the state after this entry [default: the last one].")
+@click.option(
+    "--to-index", type=click.IntRange(min=1), help="Show the state after the entry with this index [default: the last entry]."
+)
 @click.option("--prefix", default="", help="Show only keys with this prefix.")
 @click.option("--json", "is_json", is_flag=True, help="Print one JSON object per line.")
 @pass_session
 @offline
 def replay(session: Session, directory: str, to_index: int | None, prefix: str, is_json: bool) -> None:
-    """Show the keys and values after a given log entry.
+    """Show the keys and values as they were after a log entry.
 
     The result may include the last entries of the log even if they were never committed, because the data of a single node does
-    not show which of them were.
+    not show which entries were committed.
     """
     with held(directory) as path:
         contents = read_contents(path)

@@ -33,7 +33,9 @@ This opens the ports to the network. For all steps, with TLS and users, see docs
 
 @click.group()
 def deploy() -> None:
-    """Write files with which systemd runs a node, and Prometheus and Grafana monitor it.
+    """Write files for running and monitoring nodes.
+
+    The files are for systemd, Kubernetes, Prometheus and Grafana.
 
     Files that you have changed are only replaced with --force.
     """
@@ -49,7 +51,7 @@ _force = click.option("--force", is_flag=True, help="Overwrite existing files th
 @pass_session
 @offline
 def systemd(session: Session, directory: Path, force: bool) -> None:
-    """Write units for nodes of this installation.
+    """Write systemd units that run this installation of hraft.
 
     DIR is /etc/systemd/system by default.
     """
@@ -69,7 +71,7 @@ def systemd(session: Session, directory: Path, force: bool) -> None:
 @pass_session
 @offline
 def prometheus(session: Session, directory: Path, force: bool) -> None:
-    """Write a configuration, alerts and a dashboard.
+    """Write a Prometheus configuration, alerts and a dashboard.
 
     The dashboard is for Grafana. DIR is the current directory by default.
     """

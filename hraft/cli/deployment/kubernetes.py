@@ -36,7 +36,7 @@ def _matching(pattern: str, advice: str) -> Callable[[click.Context, click.Param
     "--image",
     required=True,
     callback=_matching(r"[A-Za-z0-9][A-Za-z0-9._:/@-]{0,511}", "the name of an image, such as registry.example/hraft:1"),
-    help="Image of hraft in your registry.",
+    help="Container image of hraft in your registry.",
 )
 @click.option(
     "--name",
@@ -63,7 +63,7 @@ def _matching(pattern: str, advice: str) -> Callable[[click.Context, click.Param
     type=click.IntRange(1, 1024 * 1024),
     default=400,
     show_default=True,
-    help="Storage quota in MiB. The pods' memory is calculated from it.",
+    help="Storage quota in MiB. The memory of each pod is calculated from the quota.",
 )
 @click.option(
     "--size",
@@ -84,7 +84,7 @@ def kubernetes(
 ) -> None:
     """Print a manifest for `kubectl apply`.
 
-    It needs two Secrets, for TLS and users: see docs/kubernetes.md.
+    The manifest needs two Kubernetes Secrets, one for TLS and one for the users: see docs/kubernetes.md.
     """
     template = (resources.files("hraft") / "deploy" / (RESTORE_MANIFEST if restore else MANIFEST)).read_text("utf-8")
     # Use `safe_substitute`, because `substitute` would reject the $(VARIABLE) references that are meant for Kubernetes.

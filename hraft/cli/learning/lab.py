@@ -35,11 +35,11 @@ def lab() -> None:
 
 @lab.command()
 @click.argument("file")
-@click.option("--solved", is_flag=True, help="Write a complete Raft instead of empty methods.")
+@click.option("--solved", is_flag=True, help="Write a complete Raft implementation instead of empty methods.")
 def new(file: str, solved: bool) -> None:
     """Write a starter file for your own Raft.
 
-    The file has Figure 2 of the Raft paper as a class with empty methods. An existing FILE is never overwritten.
+    The file contains a class whose empty methods follow Figure 2 of the Raft paper. An existing FILE is never overwritten.
     """
     source = (files("hraft.lab") / ("solution.py" if solved else "starter.py")).read_bytes()
     try:
@@ -64,14 +64,16 @@ def new(file: str, solved: bool) -> None:
     metavar="N",
     help="Number of runs in each stage.",
 )
-@click.option("--seed", type=int, default=0, show_default=True, metavar="N", help="Another seed tries other runs.")
-@click.option("--html", metavar="PAGE", help="Also draw the counterexample in PAGE, for a browser.")
+@click.option(
+    "--seed", type=int, default=0, show_default=True, metavar="N", help="Random seed; a different seed produces different runs."
+)
+@click.option("--html", metavar="PAGE", help="Also draw the counterexample in the HTML file PAGE.")
 def check(file: str, runs_count: int, seed: int, html: str | None) -> None:
-    """Search for a bug in the Raft in FILE, and explain it step by step.
+    """Search for a bug in your Raft implementation in FILE. Explain the bug step by step.
 
-    The four stages are elections, replication, faults of the network, and crashes. Each stage checks the five safety properties
-    of the paper's Figure 3, and liveness, with three and five nodes. The check stops at the first stage that fails, with exit
-    code 1. It executes FILE as Python code.
+    The check has four stages: elections, replication, network faults, and crashes. Each stage runs clusters of three and five
+    nodes, and checks liveness and the five safety properties in Figure 3 of the Raft paper. The check stops at the first stage
+    that fails, with exit code 1. Note that the command executes FILE as Python code.
     """
     if html is not None:
         check_page_path(html, file)

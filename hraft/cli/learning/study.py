@@ -31,16 +31,19 @@ from hraft.study.steps import StepRunner, WrongStep, steps_in, without_prompt
     "--without",
     type=click.Choice(list(RULES)),
     metavar="RULE",
-    help=f"Run without one rule of Raft, until that does harm: {', '.join(RULES)}.",
+    help=f"Turn off one rule of Raft, and run until its absence does harm. The rules are: {', '.join(RULES)}.",
 )
-@click.option("--with", "student_path", metavar="FILE", help="Run the steps on your own Raft in FILE; see `hraft lab`.")
-@click.option("--html", metavar="FILE", help="Write the run to FILE, as one page with a diagram that needs no network.")
+@click.option(
+    "--with", "student_path", metavar="FILE", help="Run the steps on your Raft implementation in FILE; see `hraft lab`."
+)
+@click.option("--html", metavar="FILE", help="Write the run to FILE, as an HTML page with a diagram. The page works offline.")
 def study(story: str | None, without: str | None, student_path: str | None, html: str | None) -> None:
-    """Step through Raft, on the code that also runs a cluster. This needs no node.
+    """Step through a simulation of Raft. It uses the same code as a real cluster, but needs no running node.
 
-    Without STORY, list the lessons in the order of learning, and the other stories. STORY can also be a file with one step in
-    each line, or - to type the steps. The step `help` lists them. On a terminal, a story waits for Enter after each step. The
-    exit code is 2 if a step of a file or pipe is wrong, and 1 if the code of --with has an error, such as an exception.
+    A story is a sequence of steps. Without STORY, the command lists the built-in stories, beginning with the lessons in their
+    recommended order. STORY can also be a file with one step in each line, or - to type the steps. The step `help` lists the
+    available steps. On a terminal, a story waits for Enter after each step. The exit code is 2 if a step from a file or pipe is
+    invalid, and 1 if the code in the file of --with has an error, such as an exception.
     """
     if without and student_path is not None:
         raise click.UsageError("--without removes a rule from hraft's own Raft, so it cannot be combined with --with")

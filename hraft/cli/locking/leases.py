@@ -26,7 +26,7 @@ def lease() -> None:
 @click.argument("ttl", type=WholeSeconds(min=1))
 @pass_session
 def grant(session: Session, ttl: int) -> None:
-    """Grant a lease for TTL, such as 60 or 5m, and print its id."""
+    """Grant a lease and print its id. TTL is the lease's time to live, such as 60 (seconds) or 5m."""
 
     async def body(client: Client) -> Any:
         return await client.lease(ttl)
@@ -63,7 +63,7 @@ def keep(session: Session, lease: int, once: bool) -> None:
 @_id
 @pass_session
 def show(session: Session, lease: int) -> None:
-    """Show the remaining lifetime of LEASE and its keys."""
+    """Show the time until LEASE expires, and list its keys."""
 
     async def body(client: Client) -> Any:
         return await client.lease_times(lease)

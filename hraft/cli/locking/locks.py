@@ -285,7 +285,7 @@ class LockingCommand(click.Command):
     help="Number of clients that may hold the lock at once. All of them must pass the same limit.",
 )
 @click.option("--description", default="", help="Text that other clients see for this holder, instead of the program name.")
-@click.option("--show", "is_shown", is_flag=True, help="Print who holds the lock, or list all locks without NAME.")
+@click.option("--show", "is_shown", is_flag=True, help="Print who holds the lock. Without NAME, list all locks.")
 @click.option(
     "--break", "is_broken", is_flag=True, help="Take the lock away from its holders. Asks for confirmation for each holder."
 )
@@ -303,19 +303,21 @@ def lock(
     is_broken: bool,
     is_agreed: bool,
 ) -> None:
-    """Hold the lock NAME while COMMAND runs (hraft lock NAME -- COMMAND ...), or until Ctrl-C without a command.
+    """Hold the lock NAME while COMMAND runs. The usual form is `hraft lock NAME -- COMMAND`.
 
-    The exit code is that of the command; 1 if the lock was not acquired in time; 6 if it was lost. The command and its child
-    processes are stopped before the lock can expire, and when hraft receives a signal. The environment variable HRAFT_FENCE
-    contains the fencing token, which increases with each holder, and HRAFT_FENCE_KEY contains the lock key.
+    Without COMMAND, the lock is held until Ctrl-C.
+
+    The exit code is that of the command, or 1 if the lock was not acquired in time, or 6 if the lock was lost. The command and
+    its child processes are stopped before the lock can expire, and when hraft receives a signal. The environment variable
+    HRAFT_FENCE contains the fencing token, which increases with each holder, and HRAFT_FENCE_KEY contains the lock key.
 
     To make a write to hraft succeed only while the lock is held, send it in a transaction that compares the create_revision of
     HRAFT_FENCE_KEY with HRAFT_FENCE.
 
     When hraft receives a signal, the command gets SIGTERM, and SIGKILL 5 s later. If the cluster does not respond, the command
-    gets SIGTERM when a fifth of --ttl is left, and SIGKILL when a tenth is left. If the lock was broken, or Ctrl-Z has suspended
-    hraft for more than --ttl, the command is killed at once. Child processes are only stopped on Linux. They are left running if
-    the command ends by itself while the lock is held.
+    gets SIGTERM when a fifth of --ttl is left, and SIGKILL when a tenth is left. If the lock was taken away, for example with
+    --break, or if Ctrl-Z has suspended hraft for more than --ttl, the command is killed at once. Child processes are only stopped
+    on Linux. They are left running if the command ends by itself while the lock is held.
 
     A script without `#!` is run by `/bin/sh`. If the command cannot be run, for example because it is not executable, `hraft`
     exits with code 2 before it takes the lock.
@@ -401,7 +403,10 @@ class CommandRunner:
 @wait_option
 @pass_session
 def elect(session: Session, name: str, value: str | None, observe: bool, ttl: int, wait_seconds: float | None) -> None:
-    """Join the election NAME. After winning, publish VALUE and lead until Ctrl-C; exit code 6 if leadership is lost."""
+    """Join the election NAME. After winning, publish VALUE and lead until Ctrl-C; exit code 6 if leadership is lost.
+
+    The leader is the candidate that holds the lock of the election. --ttl and --wait apply to this lock.
+    """
     if observe == (value is not None):
         raise click.UsageError("pass either a VALUE to become a candidate, or --observe")
 

@@ -47,8 +47,10 @@ def present_period(every: str, now: Callable[[], float] = time.time) -> str:
 @click.command(cls=LockingCommand)
 @click.argument("job")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
-@click.option("--every", metavar="INTERVAL", help="Length of the periods in UTC, such as 15m, 1h, 1d or 1w.")
-@click.option("--period", metavar="TEXT", help="Name of the current period, such as 2027-03 or release-42; instead of --every.")
+@click.option("--every", metavar="INTERVAL", help="Length of each period, such as 15m, 1h, 1d or 1w. Periods are based on UTC.")
+@click.option(
+    "--period", metavar="TEXT", help="Name of the current period, such as 2027-03 or release-42. Use either this or --every."
+)
 @ttl_option
 @click.option("--wait", "wait_seconds", type=Seconds(min=0), help="Seconds to wait while another machine runs the job.")
 @pass_session

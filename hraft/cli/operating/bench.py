@@ -101,7 +101,7 @@ class LoadClient(Protocol):
     type=click.IntRange(min=1, max=limits.DELETE_KEYS_COUNT),
     default=1_000,
     show_default=True,
-    help="Number of keys to write to. --reads uses a single key.",
+    help="Number of different keys to write to. With --reads, a single key is used.",
 )
 @pass_session
 def bench(session: Session, seconds: float, clients: int, reads: bool, value_bytes: int, keys_count: int) -> None:

@@ -422,7 +422,7 @@ def _member_row(member: Member) -> tuple[str, ...]:
 @click.argument("node_id", metavar="ID")
 @click.argument("raft_address", metavar="RAFT_ADDRESS")
 @click.option(
-    "--learner", is_flag=True, help="Add the node as a read replica, which does not vote until `hraft members promote`."
+    "--learner", is_flag=True, help="Add the node as a read replica, which does not vote until you run `hraft members promote`."
 )
 @pass_session
 def add(session: Session, node_id: str, raft_address: str, learner: bool) -> None:
@@ -469,7 +469,7 @@ def replace(session: Session, node_id: str) -> None:
 @click.argument("node_id", metavar="ID")
 @pass_session
 def promote(session: Session, node_id: str) -> None:
-    """Promote a read replica to voter. Rejected until it has caught up."""
+    """Promote a read replica to voter. The request is rejected if the replica has not caught up with the leader."""
     _change(session, node_id, lambda client: client.promote_member(node_id))
     _done(session, f"{node_id} is now a voter", {"id": node_id, "role": "voter"})
 
@@ -478,7 +478,10 @@ def promote(session: Session, node_id: str) -> None:
 @click.argument("node_id", metavar="[ID]", required=False)
 @pass_session
 def transfer(session: Session, node_id: str | None) -> None:
-    """Transfer leadership to the voter ID, or to the most up-to-date one, for example before stopping the leader."""
+    """Transfer leadership to the given voter.
+
+    By default, the target is the most up-to-date voter. Use this command, for example, before you stop the leader.
+    """
     leader = _change(session, node_id, lambda client: client.transfer_leadership(node_id))
     _done(session, f"{leader} leads", {"leader": leader})
 

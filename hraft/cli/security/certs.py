@@ -340,8 +340,8 @@ def _days(default: int) -> Callable[[Any], Any]:
 def certs() -> None:
     """Create a certificate authority and certificates for TLS, all in one directory.
 
-    Anyone who can read DIR/ca-key.pem can create certificates that the cluster accepts. In production, store it elsewhere, or use
-    your existing authority.
+    Anyone who can read DIR/ca-key.pem can create certificates that the cluster accepts. In production, store that file elsewhere,
+    or use your existing certificate authority.
     """
 
 
@@ -351,7 +351,10 @@ def certs() -> None:
 @pass_session
 @offline
 def authority(session: Session, directory: str, days: int) -> None:
-    """Create a certificate authority. DIR/ca.pem is for all nodes and clients, and DIR/ca-key.pem is its secret key."""
+    """Create a certificate authority.
+
+    Writes its certificate DIR/ca.pem, which all nodes and clients need, and its secret key DIR/ca-key.pem.
+    """
     _told(session, make_authority(directory, days))
 
 
@@ -393,8 +396,8 @@ def client(session: Session, directory: str, name: str, days: int) -> None:
 def renew_certificate(session: Session, directory: str, name: str, days: int) -> None:
     """Renew the certificate of a node or a client. Replaces DIR/NAME.pem and DIR/NAME-key.pem.
 
-    The new certificate has the same names and a new key. It is signed with DIR/ca-key.pem, so this command also moves a
-    certificate to a new authority.
+    The new certificate has the same names as the old one, and a new key. The certificate is signed with DIR/ca-key.pem, so this
+    command also moves a certificate to a new authority.
     """
     wanted_at = _now() + timedelta(days=days)
     made = renew(directory, name, days)

@@ -100,10 +100,14 @@ _written = click.option(
     "written",
     multiple=True,
     metavar="PREFIX",
-    help="Allow reading and writing only keys with this prefix; may be repeated.",
+    help="Let the user read and write the keys with this prefix, instead of all keys; may be repeated.",
 )
 _read = click.option(
-    "--read", "read", multiple=True, metavar="PREFIX", help="Allow reading only keys with this prefix; may be repeated."
+    "--read",
+    "read",
+    multiple=True,
+    metavar="PREFIX",
+    help="Let the user read the keys with this prefix, instead of all keys; may be repeated.",
 )
 
 
@@ -140,8 +144,8 @@ class _Group(click.Group):
 def users() -> None:
     """Manage the users of the cluster.
 
-    With FILE, the commands change the users in that file instead. A node reads it with `twist hraft --auth file:FILE`. The first
-    admin must be created in such a file.
+    With FILE, the commands change the users in that file instead. A node uses the file if it is started with `twist hraft --auth
+    file:FILE`. The first admin must be created in such a file.
     """
 
 
@@ -268,7 +272,8 @@ def token(
 ) -> None:
     """Create a token for user NAME and print it. Only its hash is stored, so it cannot be shown again.
 
-    With an option, list or revoke tokens instead. The id of a token is the first 12 hexadecimal digits of its SHA-256 hash.
+    With one of the options below, the command lists or revokes tokens instead. The id of a token is the first 12 hexadecimal
+    digits of its SHA-256 hash.
     """
     if sum((is_listing, revoke_id is not None, revoke_file is not None, revoke)) > 1:
         raise BadUserFile("pass only one of --list, --revoke-id, --revoke-file and --revoke")

@@ -228,9 +228,9 @@ def _login() -> tuple[str, str] | None:
 def import_etcd(session: Session, url: str, etcd_cacert: str | None, etcd_cert: str | None, etcd_key: str | None) -> None:
     """Copy all keys and leases from the etcd at URL, such as http://localhost:2379.
 
-    Stop the programs that write to etcd first. Keys keep their order of creation, and revisions continue above etcd's. Leases get
-    new ids and start with their full time to live. If etcd requires authentication, set ETCDCTL_USER=name:password. After an
-    error, run the command again.
+    Stop the programs that write to etcd first. Keys keep their order of creation, and hraft continues with revisions that are
+    higher than those of etcd. Leases get new ids and start with their full time to live. If etcd requires authentication, set
+    ETCDCTL_USER=name:password. After an error, run the command again.
     """
     login = _login()
 

@@ -39,60 +39,70 @@ def _warn(session: Session, text: str) -> None:
 @click.command("import")
 @click.argument("file", type=click.File("rb"))
 @click.option("--prefix", default="", help="Add this prefix to each key of the file.")
-@click.option("--format", "kind", type=click.Choice(list(READERS)), help="Format of the file.  [default: from its name]")
+@click.option(
+    "--format", "kind", type=click.Choice(list(READERS)), help="Format of the file.  [default: inferred from the file name]"
+)
 @click.option(
     "--model",
     "model_name",
     metavar="MODULE:CLASS",
-    help="Write nothing unless the prefix's resulting keys are valid for this settings class, such as app.settings:Settings.",
+    help="Settings class, such as app.settings:Settings. Write nothing if the result of the import would fail its validation.",
 )
 @click.option(
     "--prune",
     "is_pruning",
     is_flag=True,
-    help="Delete the other keys with the prefix, except for keys that expire and job checkpoints.",
+    help="Delete the keys with the prefix that are not in the file. Job checkpoints and keys that expire are kept.",
 )
 @click.option("--dry-run", "is_dry_run", is_flag=True, help="Print the keys that would change, and write nothing.")
 @pass_session
 def import_keys(
     session: Session, file: IO[bytes], prefix: str, kind: str | None, model_name: str | None, is_pruning: bool, is_dry_run: bool
 ) -> None:
-    """Set the keys in FILE, or on stdin (-): JSON, YAML, TOML, an .env file, or CSV with the columns key and value.
+    """Set the keys that FILE contains; - reads them from stdin.
+
+    FILE can be JSON, YAML, TOML, an .env file, or CSV with the columns key and value.
 
     All keys and permissions are checked first, and only the keys that differ are written. Up to 128 changes with about 2 MiB in
-    total are written atomically, as one revision. Programs can see a larger import while it is incomplete. After an error, run
-    the command again. The exit code is 2 if the file cannot be read, or if the keys fail the validation of --model. The commands
-    that undo the import are printed to stderr, except with --json.
+    total are written atomically, as one revision. A larger import is not atomic, so programs can see it while it is incomplete.
+    After an error, run the command again. The exit code is 2 if the file cannot be read, or if the keys fail the validation of
+    --model. The commands that undo the import are printed to stderr, except with --json.
 
     In JSON and TOML, `{"db": {"port": 5432}}` sets the key `db/port`. Values other than strings become JSON text. An entry whose
     name cannot be part of a key, such as `/shop/`, is stored as JSON in the key of its table (the object that contains it).
     Without --model, each null gets a warning, because a program cannot tell it from the string `null`.
 
-    With --model, the command builds the settings twice: from the file, and from the file's keys as a mirror would. If any value
-    differs between the two, nothing is written. A table whose entries would lose their types as separate keys, such as a
-    `dict[str, Any]`, is stored as JSON in one key. So is an `OrderedDict` that would lose its order. If an earlier import wrote
-    separate keys for these entries, those keys are deleted. Stored entries that the file lacks are kept unless you pass --prune.
+    With --model, the command builds the settings twice: once directly from the file, and once from the keys that the import would
+    write, in the way that a mirror reads them. If any value differs between the two results, nothing is written. A table whose
+    entries would lose their types as separate keys, such as a `dict[str, Any]`, is stored as JSON in one key. An `OrderedDict`
+    that would lose its order is stored in the same way. If an earlier import wrote separate keys for these entries, those keys
+    are deleted. Stored entries that the file lacks are kept unless you pass --prune.
 
     A JSON file can also be the output of `consul kv export` or `etcdctl get -w json`. If all values in etcdctl's output are
-    empty, it may come from `--keys-only`, so it is refused if it would overwrite a non-empty value.
+    empty, the output may come from `--keys-only`. Such a file is refused if it would overwrite a non-empty value.
 
-    YAML needs the package extra `yaml`, and sets the same keys as the equivalent JSON. `1.10` is stored as it is written. So are
-    `no`, `010` and `22:22`, which count as strings and get a warning. Duplicate names, multiple documents and unsupported tags
-    such as `!include` are refused. Aliases are refused if they add more than 100,000 names and values, or 16 million characters.
+    To import YAML, install `hraft[yaml]`. A YAML file sets the same keys as the equivalent JSON. A value such as `1.10` is stored
+    as it is written. The values `no`, `010` and `22:22` are also stored as written; they count as strings and get a warning.
+    Duplicate names, multiple documents and unsupported tags such as `!include` are refused. YAML aliases are refused if expanding
+    them adds more than 100,000 names and values, or 16 million characters.
 
-    An .env file is read as python-dotenv reads it. Outside single quotes, `${NAME}` is the value from an earlier line.
+    An .env file is read as python-dotenv reads it. Outside single quotes, `${NAME}` is replaced by the value that an earlier line
+    of the file gives to NAME.
 
-    For --prune, the prefix must end with a separator such as `/`, because `web` would include `webshop/`. --prune refuses a file
-    without keys, unless the file is `{}` or has a comment. It also refuses output of `etcdctl get` that `--limit` has truncated.
+    For --prune, the prefix must end with a separator such as `/`, because the prefix `web` would also select the keys below
+    `webshop/`. --prune refuses a file without keys, unless the file is `{}` or has a comment. It also refuses output of `etcdctl
+    get` that `--limit` has truncated.
 
-    Job checkpoints are neither pruned nor set back to an earlier value, and a warning names them. Checkpoints are `JOB/once` keys
-    that hold a period, the last runs of Celery beat, and counters under `LIMITS:` for rate limits that are too long for a ttl. If
-    such a key is really a setting, change it with `put` or `del`.
+    Job checkpoints are neither pruned nor set back to an earlier value, and a warning names the checkpoints that were skipped.
+    Three kinds of keys count as checkpoints: `JOB/once` keys that hold a period of `hraft once`, keys that record the last run of
+    a Celery beat task, and counters under `LIMITS:`, for rate limits whose window is too long for a ttl. If such a key is really
+    a setting, change it with `put` or `del`.
 
-    If another client changes keys with the prefix after the check of --model, or attaches a lease to a key that --prune would
-    delete, the command writes nothing, and checks again. After five attempts, it exits with code 5. With --model, a large import
-    may notice such a change only after writing. It then writes what is missing, or exits with code 4. An import is large if it
-    leaves more than 127 keys with the prefix unchanged, or has too many changes for one revision.
+    Another client can interfere with an import: it can change keys with the prefix after --model has validated them, or attach a
+    lease to a key that --prune would delete. The command then writes nothing, and checks the keys again. After five attempts, it
+    exits with code 5. With --model, a large import may notice such a change only after writing. It then writes what is missing,
+    or exits with code 4. An import is large if it leaves more than 127 keys with the prefix unchanged, or has too many changes
+    for one revision.
     """
     # `cache` prints each distinct warning only once. A retried import would otherwise repeat its warnings.
     warn = cache(partial(_warn, session))
@@ -222,7 +232,7 @@ def _print_counts(
 
 
 @click.command("export")
-@click.option("--prefix", default="", help="Write only the keys with this prefix, and remove it from their names.")
+@click.option("--prefix", default="", help="Write only the keys with this prefix, and omit the prefix from their names.")
 @click.option(
     "--format", "kind", type=click.Choice(WRITTEN_FORMATS), default="json", show_default=True, help="Format of the output."
 )
@@ -231,25 +241,25 @@ def _print_counts(
     "--from-backup",
     "backup",
     type=click.Path(exists=True, dir_okay=False, allow_dash=True),
-    help="Read the keys from this backup, or from stdin (-), without a node.",
+    help="Read the keys from this backup file (- for stdin) instead of from a node.",
 )
 @pass_session
 @offline
 def export_keys(session: Session, prefix: str, kind: str, revision: int | None, backup: str | None) -> None:
-    """Write keys with their values to stdout, as they are at one revision, for `hraft import`.
+    """Write keys and their values to stdout, for `hraft import`. All keys are read at the same revision.
 
-    Keys that expire are left out, such as locks. For a whole cluster, use `hraft backup`.
+    Keys that expire, such as locks, are left out. To save a whole cluster, use `hraft backup`.
 
-    To undo a change, export its prefix with --revision or --from-backup, and import the result with --prune. Both options also
-    leave out job checkpoints, such as those of `once` and Celery beat. If you pass both, the revision is read from the history in
-    the backup.
+    To undo a change, export the affected prefix with --revision or --from-backup, and import the result with --prune. An export
+    with --revision or --from-backup also leaves out job checkpoints: the keys in which `hraft once` and Celery beat, for example,
+    record their progress. If you pass both of these options, the revision is read from the history in the backup.
 
     JSON can hold any value. If a key is not UTF-8, the whole file is written in the format of `etcdctl get -w json`, with a
     warning.
 
-    For an .env file, names and values that shells and python-dotenv read differently are refused. Note that a name such as `PATH`
-    affects the program that loads the file. In CSV, formulas get a leading apostrophe, and values such as `1.10` or `true` get a
-    leading tab, so that spreadsheets treat them as text. `hraft import` removes both characters.
+    For an .env file, the command refuses a name or value if a shell would read it differently than python-dotenv does. Note that
+    a name such as `PATH` affects the program that loads the file. In CSV, formulas get a leading apostrophe, and values such as
+    `1.10` or `true` get a leading tab, so that spreadsheets treat them as text. `hraft import` removes both characters.
     """
     start, warn = bytes_of(prefix), partial(_warn, session)
 

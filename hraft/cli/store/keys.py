@@ -98,7 +98,9 @@ def get(session: Session, key: str, level: Any, revision: int | None, raw: bool,
 @click.command()
 @click.argument("key")
 @click.argument("value", required=False)
-@click.option("--lease", type=click.IntRange(min=1), help="Attach the key to this lease, which deletes it on expiry.")
+@click.option(
+    "--lease", type=click.IntRange(min=1), help="Attach the key to this lease. The key is deleted when the lease expires."
+)
 @click.option("--ttl", type=WholeSeconds(min=1), help="Delete the key after this many seconds, unless it is set again.")
 @click.option("--if-revision", type=click.IntRange(min=1), help="Write only if the key was last changed at this revision.")
 @click.option("--if-absent", is_flag=True, help="Write only if the key does not exist.")
@@ -112,7 +114,7 @@ def put(
     if_revision: int | None,
     if_absent: bool,
 ) -> None:
-    """Set KEY to VALUE, or to the data on stdin. Returns when a majority of the voters has stored it on disk."""
+    """Set KEY to VALUE, or to the data on stdin. Returns when a majority of the voters has stored the write on disk."""
     if if_absent and if_revision is not None:
         raise click.UsageError("use either --if-absent or --if-revision, not both")
     if lease is not None and ttl is not None:
@@ -156,7 +158,9 @@ def increment(session: Session, key: str, by: int, ttl: int | None) -> None:
     help="Delete only if the key was last changed at this revision; requires a single key.",
 )
 @click.option("--yes", "is_agreed", is_flag=True, help="Confirm an empty --prefix, which deletes every key in the store.")
-@click.option("--in-parts", is_flag=True, help="Delete a --prefix with any number of keys, in order and not atomically.")
+@click.option(
+    "--in-parts", is_flag=True, help="With --prefix, delete the keys in several steps: not atomic, but for any number of keys."
+)
 @pass_session
 def delete(
     session: Session, keys: tuple[str, ...], prefix: str | None, if_revision: int | None, is_agreed: bool, in_parts: bool
@@ -196,7 +200,7 @@ def delete(
 @click.command("ls")
 @click.argument("prefix", default="")
 @click.option("--keys-only", "-k", is_flag=True, help="Print only the keys, without their values.")
-@click.option("--limit", type=click.IntRange(min=1), help="Maximum number of keys.")
+@click.option("--limit", type=click.IntRange(min=1), help="Maximum number of keys to list.")
 @click.option("--count", "only_count", is_flag=True, help="Print only the number of keys.")
 @level_option
 @revision_option
@@ -251,8 +255,15 @@ def _row(pair: KeyValue, keys_only: bool) -> tuple[str, ...]:
 @click.option("--prefix", help="Watch all keys with this prefix; an empty prefix means all keys.")
 @click.option("--since", type=click.IntRange(min=0), help="Start after this revision instead of now.")
 @click.option("--previous", is_flag=True, help="Also print the previous value.")
-@click.option("--count", "changes_limit", type=click.IntRange(min=1), help="Stop after this number of changes.")
-@click.option("--reload", is_flag=True, help="Run COMMAND at the start, and then once for each revision instead of each key.")
+@click.option(
+    "--count",
+    "changes_limit",
+    type=click.IntRange(min=1),
+    help="Stop after this number of changes. All changes of one revision count as one.",
+)
+@click.option(
+    "--reload", is_flag=True, help="Run COMMAND at the start, and then once per revision instead of once per changed key."
+)
 @pass_session
 def watch(
     session: Session,
@@ -266,17 +277,20 @@ def watch(
 ) -> None:
     """Print each change of KEY, or of all keys with a prefix, until Ctrl-C. Reconnects to another node if one fails.
 
-    With a COMMAND (hraft watch --prefix config/ -- systemctl reload nginx), run it for each change instead, one run at a time. If
-    a key changes again before its run starts, the command runs once, with the latest value. The command finds the change in
-    HRAFT_CHANGE_KEY, HRAFT_CHANGE_VALUE, HRAFT_CHANGE_TYPE (put or delete) and HRAFT_CHANGE_REVISION. The value is also on stdin.
-    It is only on stdin if it is too large for a variable or has NUL bytes. With --reload, the command gets neither the variables
-    nor the value, and all revisions that arrive during a run cause one more run.
+    With a COMMAND (hraft watch --prefix config/ -- systemctl reload nginx), run the command for each change instead, one run at a
+    time. If a key changes again before the run for its previous change has started, the command runs once, with the latest value.
+    The command finds the change in the environment variables HRAFT_CHANGE_KEY, HRAFT_CHANGE_VALUE, HRAFT_CHANGE_TYPE (put or
+    delete) and HRAFT_CHANGE_REVISION. The command also receives the value on stdin. HRAFT_CHANGE_VALUE is not set if the value is
+    too large for a variable or has NUL bytes. With --reload, the command gets neither the variables nor the value. In that mode,
+    changes that arrive during a run cause a single further run.
 
-    With a COMMAND, the watch waits indefinitely for unreachable nodes. With --count or --since, it does so only once it has
-    started. After a restore from a backup, it runs the command for the keys that differ; with --since, it fails instead.
+    With a COMMAND, the watch waits indefinitely for unreachable nodes. The exception is the first connection with --count or
+    --since, which can time out. If the cluster is restored from a backup, the watch runs the command for each key that the
+    restore has changed; with --since, the watch fails instead.
 
-    The watch continues if the command fails. SIGTERM and Ctrl-C also end a running command and, on Linux, its children, with
-    SIGKILL after 5 seconds. In a systemd unit, set `SuccessExitStatus=143`, which is the exit code after SIGTERM.
+    The watch continues if the command fails. SIGTERM and Ctrl-C end the watch, and also stop a running command and, on Linux, its
+    children. Processes that are still running after 5 seconds get SIGKILL. In a systemd unit, set `SuccessExitStatus=143`, which
+    is the exit code after SIGTERM.
     """
     if prefix is not None and key is not None:
         command, key = (key, *command), None
@@ -326,7 +340,7 @@ def _print_event(printing: Printing, change: Change, event: Event, previous: boo
 @click.argument("file", type=click.File("rb"), default="-")
 @pass_session
 def transact(session: Session, file: IO[bytes]) -> None:
-    """Run the transaction in FILE, or on stdin, atomically. Exit code 1 if a comparison failed.
+    """Read a transaction from FILE or stdin, and run it atomically. Exit code 1 if a comparison failed.
 
     \b
     {"compare": [{"key": "a", "target": "version", "version": 0}],

@@ -26,14 +26,15 @@ class Group(NamedTuple):
 
 @click.command("du")
 @click.argument("prefix", default="")
-@click.option("--limit", type=click.IntRange(min=1), default=20, show_default=True, help="Maximum number of prefixes.")
+@click.option("--limit", type=click.IntRange(min=1), default=20, show_default=True, help="Maximum number of prefixes to list.")
 @level_option
 @pass_session
 def largest_prefixes(session: Session, prefix: str, limit: int, level: str) -> None:
-    """List the largest prefixes below PREFIX, with their number of keys and their bytes as the quota counts them.
+    """List the largest prefixes below PREFIX. Each row has the number of keys, and their size in bytes as counted for the quota.
 
-    Keys are grouped up to the next / or colon after PREFIX. Keys without either are grouped by their first word, such as session-
-    for session-17. A row with one key shows that key. Only the keys that the user may read are counted.
+    Keys are grouped by their text up to the next slash or colon after PREFIX. Keys with neither character are grouped by their
+    first word: for example, `session-17` belongs to the row `session-`. A row with one key shows that key. Only the keys that the
+    user may read are counted.
 
     A row counts all keys that begin with its prefix. For example, if `job1` and `job2` form the row `job`, that row also includes
     the keys below `jobs/`. The sums are approximate if keys change while the command runs.

@@ -335,10 +335,10 @@ class _BlockingMirror(MirrorHandle[F]):
 
 
 class BlockingMirror(_BlockingMirror[Synchronizer], KeysHandle):
-    """A blocking Mirror, which a thread loads and keeps up to date. Any thread or event loop can read it.
+    """A blocking Mirror. A background thread loads it and keeps it up to date. Any thread or event loop can read the mirror.
 
-    Until the mirror has loaded, reads wait for it, for up to the client's deadline, or `start_timeout_seconds` if that is
-    shorter. If this time passes without content, further reads raise Unavailable at once.
+    Until the mirror has loaded, reads wait. The wait is limited by the client's deadline or by `start_timeout_seconds`, whichever
+    is shorter. If the mirror is still not loaded after this time, further reads raise Unavailable at once.
 
     After a fork, the child process begins with its parent's content. A mirror without a `with` block keeps updating in every
     child. A mirror with a `with` block updates only in children that read it.

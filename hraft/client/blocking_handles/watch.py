@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class BlockingWatch(Wrapper[Watch], ForkAware, Iterator[Change]):
-    """A blocking Watch, for `with` and `for`. `close` can be called in any thread.
+    """A blocking Watch, for use in `with` blocks and `for` loops. `close` can be called in any thread.
 
     Without `since`, the watch reports the changes from the start of its `with` block. If it has no `with` block, it reports the
     changes from its creation.

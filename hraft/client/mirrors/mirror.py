@@ -119,7 +119,7 @@ class SettingsHandle(MirrorHandle[TypedSynchronizer[T]]):
     def value(self) -> T:
         """The latest settings that passed validation, as an instance of the model.
 
-        Each change replaces the instance. To read several settings from the same state, keep it in a variable.
+        Each change replaces the instance. To read several settings from the same state, keep the instance in a variable.
 
         Raises InvalidSettings if no state has passed validation yet.
         """
@@ -134,7 +134,7 @@ class SettingsHandle(MirrorHandle[TypedSynchronizer[T]]):
 class _AsyncMirror(MirrorHandle[F]):
     @property
     def age_seconds(self) -> float:
-        """The seconds since a node last confirmed that the mirror is current. Without changes, a node confirms it every 15 s."""
+        """The seconds since a node last confirmed that the mirror is current. If no keys change, this happens every 15 s."""
         return self._slot.synchronizer.age_seconds
 
     async def sync(self) -> None:
@@ -183,14 +183,14 @@ class Mirror(_AsyncMirror[Synchronizer], KeysHandle):
 
 
 class TypedMirror(_AsyncMirror[TypedSynchronizer[T]], SettingsHandle[T]):
-    """Live settings: the keys with a prefix as an instance of a model.
+    """Live settings: an instance of your model class that is built from all keys with a given prefix.
 
         async with client.mirror("web/", model=Settings) as settings:
             settings.value.page_size  # the value of web/page_size
 
-    A state that fails the model's validation never becomes `value`. `on_change` receives the changes of such a state later,
-    together with those of the next valid state. If changes arrive faster than the mirror can process them, it skips to the
-    latest valid state that it has received.
+    If the keys in the store fail the model's validation, `value` keeps the last valid state. `on_change` receives the invalid
+    changes later, together with the changes that make the state valid again. If changes arrive faster than the mirror can process
+    them, it skips to the latest valid state that it has received.
     """
 
     def __init__(

@@ -152,7 +152,7 @@ class Synchronizer:
 
     @property
     def age_seconds(self) -> float:
-        """The seconds since a node last confirmed that the mirror is current. Without changes, a node confirms it every 15 s."""
+        """The seconds since a node last confirmed that the mirror is current. If no keys change, this happens every 15 s."""
         return self._driver.seconds() - self.last_confirmed_at
 
     @property

@@ -95,7 +95,7 @@ class LeaseKeeper:
 
     @property
     def remaining_seconds(self) -> float:
-        """The minimum time until the lease expires, unless it is renewed."""
+        """The time for which the lease will certainly last without another renewal."""
         return self.expires_at - self._driver.seconds()
 
     def on_lost(self, callback: Callable[[], object]) -> None:
@@ -115,7 +115,7 @@ class LeaseKeeper:
     # --- renewing --------------------------------------------------------------------------------
 
     def start_keepalive(self) -> None:
-        """Start renewing the lease in the background, three times per time to live."""
+        """Start renewing the lease in the background, at intervals of a third of its time to live."""
         if not self._is_renewing and self.scope.reason is None:
             self._driver.start(self._keep_alive)
             # Set the flag last. If an exception interrupts this method, a second renewal loop is better than none.

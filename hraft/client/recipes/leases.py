@@ -47,7 +47,7 @@ class LeaseHandle:
 
     @property
     def remaining_seconds(self) -> float:
-        """The minimum time until the lease expires, unless it is renewed."""
+        """The time for which the lease will certainly last without another renewal."""
         return self._keeper.remaining_seconds
 
     def on_lost(self, callback: Callable[[], object]) -> None:
@@ -59,7 +59,7 @@ class LeaseHandle:
         self._keeper.on_lost(callback)
 
     def start_keepalive(self) -> Self:
-        """Start renewing the lease in the background, three times per time to live. Return the lease."""
+        """Start renewing the lease in the background, at intervals of a third of its time to live. Return the lease."""
         self._keeper.start_keepalive()
         return self
 

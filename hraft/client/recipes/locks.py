@@ -28,8 +28,8 @@ class LockHandle:
     def is_held(self) -> bool:
         """Whether the lock is held, according to the client's local state.
 
-        That state can be out of date. Only `txn` and `put` are certain, because the cluster checks the lock when it executes
-        them.
+        That state can be out of date. To be certain that a write happens while the lock is held, use the lock's `txn` or `put`:
+        the cluster checks the lock when it executes them.
         """
         return self._contender.is_held
 
@@ -46,10 +46,10 @@ class LockHandle:
 
         If an operator breaks the lock, the holder notices within a third of `ttl_seconds`.
 
-        Use the callback to stop work that is still running. It is not called if you call `release` before the client has noticed
-        the loss, which can happen after the process was paused. To find out whether the lock was held the whole time, use a
-        `with` block, and pass `raise_if_lost` to `client.lock`. The end of the block then checks for a loss, and also calls the
-        callback if it finds one.
+        Use the callback to stop work that is still running. The callback is not called if you call `release` before the client
+        has noticed the loss. The client can notice a loss late, for example if the process was paused. To find out whether the
+        lock was held the whole time, use a `with` block, and pass `raise_if_lost` to `client.lock`. The end of the block then
+        checks for a loss, and also calls the callback if it finds one.
         """
         self._contender.on_lost(callback)
 
@@ -57,8 +57,9 @@ class LockHandle:
 class Lock(LockHandle):
     """A distributed lock. `async with client.lock("name") as fence:` acquires and releases it.
 
-    Never share a Lock object between threads or tasks: call `client.lock` with the same name in each. Acquiring an object
-    that is in use raises RuntimeError, but a plain `release` of a shared object can release the lock of another task.
+    Never share a Lock object between threads or tasks: let each of them call `client.lock` with the same name. Acquiring a Lock
+    object that is already in use raises RuntimeError. But `release` is not protected in this way: on a shared object, it can
+    release the lock that another task holds.
     """
 
     _lease: tuple[LeaseKeeper, Lease] | None = None
@@ -74,8 +75,8 @@ class Lock(LockHandle):
     async def acquire(self, timeout_seconds: float | None = None) -> Fence:
         """Wait for the lock, and return its fencing token.
 
-        The default timeout is the one passed to `client.lock`. With 0, acquire the lock only if it is free. The timeout limits
-        only the wait for other holders. If no node responds, the client's deadline applies.
+        The default timeout is the one passed to `client.lock`. With a timeout of 0, acquire the lock only if it is free. The
+        timeout limits only the wait for other holders. If no node responds, the client's deadline applies.
 
         Raises LockTimeout, LockLost or Closed. Raises Refused if other clients use the lock with a different limit. After a long
         outage, raises Unavailable or OutcomeUnknown. After any error, the lock is not held, and you can retry the call.
@@ -85,15 +86,15 @@ class Lock(LockHandle):
     async def release(self) -> None:
         """Release the lock, if it is held. If the cluster does not respond in time, the client retries in the background.
 
-        Any thread or task can release the lock, with one exception: the call only logs a warning if the caller's own `acquire`
-        has just failed because another thread or task uses this object.
+        Any thread or task can release the lock, with one exception. If the caller's own `acquire` has just failed because another
+        thread or task uses this object, `release` logs a warning and does not release the lock.
         """
         await self._contender.release()
 
     async def holder(self) -> LockHolder | None:
         """Return the holder of the lock, or None if it is free. If there are several holders, return the first.
 
-        An etcd client stores no description of itself, so its host, user and program are empty.
+        If the holder is an etcd client, `host`, `user` and `program` are empty, because etcd clients do not store them.
         """
         return await self._contender.holder()
 

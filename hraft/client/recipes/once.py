@@ -155,7 +155,7 @@ class JobHandle:
 
 
 class JobRun(JobHandle):
-    """The attempt of one client to run a job for a period. `async with` returns whether this client must run it."""
+    """The attempt of one client to run a job for a period. `async with` returns whether this client must run the job."""
 
     async def txn(
         self, then: Sequence[Operation], compare: Sequence[Comparison] = (), otherwise: Sequence[Operation] = ()

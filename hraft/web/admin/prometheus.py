@@ -225,12 +225,12 @@ METRICS: Final = (
     Row(
         "hraft_build_info",
         "gauge",
-        "Always 1; versions and ids are in the labels",
+        "Always 1; the labels contain the software versions and the ids of the node and the cluster",
         _build,
         ("version", "python", "twisted", "node", "cluster"),
     ),
     _gauge("hraft_ready", "1 if /readyz succeeds", lambda s: float(all(check.is_ok for check in s.node.readiness()))),
-    Row("hraft_alarm", "gauge", "1 if this alarm is active on this node", _alarms, ("kind",)),
+    Row("hraft_alarm", "gauge", "1 if an alarm of this kind is active on this node", _alarms, ("kind",)),
     Row(
         "hraft_certificate_expires_timestamp_seconds",
         "gauge",
@@ -245,11 +245,13 @@ METRICS: Final = (
         _certificate_details,
         ("use", "expires_first", "error"),
     ),
-    _gauge("hraft_backup_age_seconds", "Time since the last scheduled backup; absent if there is none", _backup_age_seconds),
+    _gauge(
+        "hraft_backup_age_seconds", "Time since the last scheduled backup; absent if no such backup exists", _backup_age_seconds
+    ),
     Row(
         "hraft_log_messages_total",
         "counter",
-        "Warnings and errors in the log of this node",
+        "Number of warnings and errors that this node has logged",
         lambda scrape: [((level,), count) for level, count in scrape.sources.log_counts.items()],
         ("level",),
     ),
@@ -257,29 +259,52 @@ METRICS: Final = (
         "hraft_clock_jumps_total", "Number of times that the clock of this machine jumped by 3 s or more", "clock_jumps_count"
     ),
     # The reactor.
-    _reactor("hraft_reactor_longest_stall_seconds", "Longest time that the reactor was blocked", "longest_seconds", "gauge"),
+    _reactor(
+        "hraft_reactor_longest_stall_seconds",
+        "Longest time that the reactor (the event loop) was blocked",
+        "longest_seconds",
+        "gauge",
+    ),
     _reactor("hraft_reactor_stalls_total", "Number of times that the reactor was blocked for 50 ms or more", "stalls_count"),
-    _reactor("hraft_reactor_stalled_seconds_total", "Total duration of stalls of 50 ms or more", "stalled_seconds"),
+    _reactor(
+        "hraft_reactor_stalled_seconds_total",
+        "Total time that the reactor was blocked, counting only stalls of 50 ms or more",
+        "stalled_seconds",
+    ),
     # Raft.
-    _gauge("hraft_raft_term", "Current term", lambda s: s.status.term),
-    Row("hraft_raft_role", "gauge", "1 for the current role of the node, 0 for the others", _roles, ("role",)),
-    _gauge("hraft_raft_has_leader", "1 if the leader is known", lambda s: float(s.status.leader_id is not None)),
+    _gauge("hraft_raft_term", "Current Raft term", lambda s: s.status.term),
+    Row("hraft_raft_role", "gauge", "1 for the current Raft role of this node, 0 for the other roles", _roles, ("role",)),
+    _gauge(
+        "hraft_raft_has_leader", "1 if this node knows which node is the leader", lambda s: float(s.status.leader_id is not None)
+    ),
     _counter("hraft_raft_elections_total", "Elections in which this node was a candidate", lambda s: s.counts.elections_count),
     _counter(
         "hraft_raft_leader_changes_total",
-        "Changes of the leader or its term seen by this node",
+        "Number of times that this node has seen a new leader, or the same leader in a new term",
         lambda s: s.counts.leader_changes_count,
     ),
-    _gauge("hraft_raft_last_index", "Last entry in the log", lambda s: s.status.last.index),
-    _gauge("hraft_raft_persisted_index", "Last entry on the disk of this node", lambda s: s.status.persisted_index),
-    _gauge("hraft_raft_commit_index", "Last entry known to be committed", lambda s: s.status.commit_index),
-    _gauge("hraft_raft_applied_index", "Last entry applied to the store", lambda s: s.status.applied_index),
-    _gauge("hraft_raft_first_index", "First entry in the log", lambda s: s.status.first_index),
-    _gauge("hraft_raft_snapshot_index", "Last entry in the newest snapshot", lambda s: s.status.snapshot_index),
+    _gauge("hraft_raft_last_index", "Index of the last entry in the Raft log", lambda s: s.status.last.index),
+    _gauge(
+        "hraft_raft_persisted_index", "Index of the last log entry on the disk of this node", lambda s: s.status.persisted_index
+    ),
+    _gauge("hraft_raft_commit_index", "Index of the last log entry known to be committed", lambda s: s.status.commit_index),
+    _gauge("hraft_raft_applied_index", "Index of the last log entry applied to the store", lambda s: s.status.applied_index),
+    _gauge("hraft_raft_first_index", "Index of the first entry in the Raft log", lambda s: s.status.first_index),
+    _gauge(
+        "hraft_raft_snapshot_index",
+        "Index of the last log entry that the newest snapshot includes",
+        lambda s: s.status.snapshot_index,
+    ),
     _gauge("hraft_raft_voters", "Number of voters", lambda s: len(s.status.configuration.voters)),
-    _gauge("hraft_raft_learners", "Number of learners", lambda s: len(s.status.configuration.learners)),
-    _gauge("hraft_raft_unapplied_entries", "Committed entries that are not applied yet", lambda s: s.counts.unapplied_count),
-    _gauge("hraft_raft_pending_proposals", "(leader) Writes in progress", lambda s: s.counts.pending_proposals_count),
+    _gauge(
+        "hraft_raft_learners", "Number of learners (members that do not vote)", lambda s: len(s.status.configuration.learners)
+    ),
+    _gauge(
+        "hraft_raft_unapplied_entries",
+        "Number of committed log entries that are not applied yet",
+        lambda s: s.counts.unapplied_count,
+    ),
+    _gauge("hraft_raft_pending_proposals", "(leader) Number of writes in progress", lambda s: s.counts.pending_proposals_count),
     Row(
         "hraft_raft_proposals_total",
         "counter",
@@ -287,67 +312,116 @@ METRICS: Final = (
         _proposals,
         ("outcome",),
     ),
-    _gauge("hraft_raft_age_seconds", "Maximum age of the data on this node; absent if unknown", lambda s: s.node.age_seconds()),
+    _gauge(
+        "hraft_raft_age_seconds",
+        "Time since the data on this node was last known to be up to date; absent if it has not been since the start",
+        lambda s: s.node.age_seconds(),
+    ),
     # The disk.
-    _disk("histogram", "hraft_disk_sync_seconds", "Duration of fdatasync for the log and snapshots", "syncs"),
+    _disk("histogram", "hraft_disk_sync_seconds", "Duration of fdatasync calls for the Raft log and for snapshots", "syncs"),
     _histogram(
         "hraft_disk_save_seconds",
-        "Duration of writing a batch to the log, including the time in the queue",
+        "Time to write a batch of entries to the Raft log, including the time that the batch waits in the queue",
         lambda s: s.counts.saves,
     ),
-    _histogram("hraft_disk_batch_entries", "Entries per batch", lambda s: s.counts.batches),
-    _histogram("hraft_disk_snapshot_seconds", "Duration of a snapshot until it is synced", lambda s: s.counts.snapshots),
-    _disk("counter", "hraft_disk_written_bytes_total", "Bytes written to the log and to snapshots", "written_bytes"),
-    _disk("counter", "hraft_disk_errors_total", "Failed writes and syncs, including those on a full disk", "errors_count"),
+    _histogram(
+        "hraft_disk_batch_entries", "Number of entries in each batch that is written to the Raft log", lambda s: s.counts.batches
+    ),
+    _histogram("hraft_disk_snapshot_seconds", "Time to take a snapshot and sync it to disk", lambda s: s.counts.snapshots),
+    _disk("counter", "hraft_disk_written_bytes_total", "Bytes written to the Raft log and to snapshots", "written_bytes"),
+    _disk(
+        "counter",
+        "hraft_disk_errors_total",
+        "Failed disk writes and syncs, including failures because the disk was full",
+        "errors_count",
+    ),
     _counter(
-        "hraft_disk_full_saves_total", "Log writes that failed because the disk was full", lambda s: s.counts.full_saves_count
+        "hraft_disk_full_saves_total",
+        "Writes to the Raft log that failed because the disk was full",
+        lambda s: s.counts.full_saves_count,
     ),
     _disk_use("hraft_disk_free_bytes", "Free disk space", "free_bytes"),
-    _gauge("hraft_disk_reserve_bytes", "Writes are rejected below this free disk space", lambda s: s.counts.disk_reserve_bytes),
-    _disk_use("hraft_disk_log_bytes", "Size of the log files", "log_bytes"),
+    _gauge(
+        "hraft_disk_reserve_bytes",
+        "Minimum free disk space; with less, the node rejects writes",
+        lambda s: s.counts.disk_reserve_bytes,
+    ),
+    _disk_use("hraft_disk_log_bytes", "Size of the files of the Raft log", "log_bytes"),
     _disk_use("hraft_disk_snapshots_bytes", "Size of the snapshot files", "snapshots_bytes"),
     # HTTP.
     Row(
         "hraft_http_requests_total",
         "counter",
-        "HTTP responses by route, method and class of the status; HEAD counts as GET",
+        "HTTP responses by route, method and status class, such as 2xx; HEAD counts as GET",
         _requests,
         ("route", "method", "status"),
     ),
     Row(
         "hraft_http_request_seconds",
         "histogram",
-        "Time from a complete HTTP request to its response; for a watch or a backup, until it starts",
+        "Time from receiving a complete HTTP request to the response; for a watch or a backup, to the start of the response",
         _durations,
         ("kind",),
     ),
-    _gauge("hraft_http_connections", "Open client connections", lambda s: s.sources.site.connections_count),
+    _gauge("hraft_http_connections", "Number of open client connections", lambda s: s.sources.site.connections_count),
     _gauge(
-        "hraft_http_connections_limit", "Client connections that the node accepts", lambda s: s.sources.site.connections_limit
+        "hraft_http_connections_limit",
+        "Maximum number of client connections that can be open at once",
+        lambda s: s.sources.site.connections_limit,
     ),
     _counter(
         "hraft_http_refused_connections_total",
-        "Client connections closed with an error: too many, too slow, too large or malformed requests",
+        "Client connections closed because too many were open, or because a request was too slow, too large or malformed",
         lambda s: s.sources.site.refused_count,
     ),
-    _gauge("hraft_http_watchers", "Open watches", lambda s: len(s.sources.watches)),
+    _gauge("hraft_http_watchers", "Number of open watches", lambda s: len(s.sources.watches)),
     # Peers.
-    _peer("hraft_peer_contact_age_seconds", "gauge", "(leader) Time since the last response of the member", _contact_age_seconds),
-    _peer("hraft_peer_lag_entries", "gauge", "(leader) Log entries that the member lacks", _lag_entries),
+    _peer("hraft_peer_contact_age_seconds", "gauge", "(leader) Time since the last response from the peer", _contact_age_seconds),
+    _peer(
+        "hraft_peer_lag_entries", "gauge", "(leader) Number of log entries by which the peer is behind the leader", _lag_entries
+    ),
     _traffic("hraft_peer_sent_bytes_total", "Bytes sent to the peer", "sent_bytes"),
     _traffic("hraft_peer_received_bytes_total", "Bytes received from the peer", "received_bytes"),
-    _traffic("hraft_peer_connections_total", "Connections with the peer, opened by either side", "connections_count"),
+    _traffic(
+        "hraft_peer_connections_total",
+        "Number of connections that were opened between this node and the peer, by either side",
+        "connections_count",
+    ),
     _peer("hraft_peer_queued_bytes", "gauge", "Bytes waiting to be sent to the peer", _queued_bytes),
     # The store.
-    _store("hraft_store_keys", "Keys", lambda store: store.count()),
-    _store("hraft_store_size_bytes", "Size of keys and values, as the quota counts it", lambda store: store.size_bytes),
-    _gauge("hraft_store_quota_bytes", "Size at which the store of this node is full", lambda s: s.counts.quota_bytes),
+    _store("hraft_store_keys", "Number of keys in the store", lambda store: store.count()),
+    _store(
+        "hraft_store_size_bytes",
+        "Size of all keys and values; this is the size that the quota limits",
+        lambda store: store.size_bytes,
+    ),
+    _gauge("hraft_store_quota_bytes", "Quota: the size at which the store of this node is full", lambda s: s.counts.quota_bytes),
     _store("hraft_store_revision", "Revision of the store, which each change increments", lambda store: store.revision),
-    _store("hraft_store_leases", "Active leases, including those of keys with a ttl", lambda store: store.leases_count),
-    _store("hraft_store_granted_leases", "Leases that count for the limit", lambda store: store.granted_leases_count),
-    _store("hraft_store_sessions", "Client sessions, for exactly-once writes", lambda store: store.sessions_count),
-    _store("hraft_store_history_events", "Changes kept for watches", lambda store: store.history_events_count),
-    _store("hraft_store_history_bytes", "Size of the changes kept for watches", lambda store: store.history_bytes),
+    _store(
+        "hraft_store_leases",
+        "Number of active leases, including the leases created for keys with a ttl",
+        lambda store: store.leases_count,
+    ),
+    _store(
+        "hraft_store_granted_leases",
+        "Number of leases that count towards the limit on leases, which excludes those created for keys with a ttl",
+        lambda store: store.granted_leases_count,
+    ),
+    _store(
+        "hraft_store_sessions",
+        "Number of client sessions, which ensure that a retried write is applied only once",
+        lambda store: store.sessions_count,
+    ),
+    _store(
+        "hraft_store_history_events",
+        "Number of past changes that the store keeps for watches",
+        lambda store: store.history_events_count,
+    ),
+    _store(
+        "hraft_store_history_bytes",
+        "Size of the past changes that the store keeps for watches",
+        lambda store: store.history_bytes,
+    ),
 )
 _FAMILIES: Final[dict[str, Any]] = {
     "gauge": GaugeMetricFamily,

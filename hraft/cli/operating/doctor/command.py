@@ -32,28 +32,30 @@ _WORDS = {Level.OK: "ok", Level.WARNING: "warning", Level.PROBLEM: "PROBLEM"}
     "ignored",
     multiple=True,
     metavar="CHECK",
-    help="Ignore the warnings and problems of this check, such as encryption; may be repeated.",
+    help="Ignore the warnings and problems of the check with this name, such as encryption; may be repeated.",
 )
 @click.option(
     "--save",
     "saved",
     metavar="FILE",
-    help="Also write the results and the status of each node to FILE, for a colleague. It contains no keys, values or secrets.",
+    help="Also write the results and each node's status to FILE, which you can share: it contains no keys, values or secrets.",
 )
 @pass_session
 def doctor(session: Session, directories: tuple[str, ...], quiet: bool, ignored: tuple[str, ...], saved: str | None) -> None:
-    """Check all members of a running cluster, or data directories, and print a solution for each problem.
+    """Check a running cluster or a data directory. Print a solution for each problem.
 
     The command changes nothing. The exit code is 0 if all is well, 1 for warnings, and 2 for problems or an invalid command line.
 
-    The address of one member is enough. If the command connects through a load balancer or a port forward, it checks the quorum
-    with the leader's information. A member that is online, but that this command cannot reach, is skipped with a note.
+    The command checks all members, but needs the address of only one. If it connects through a load balancer or a port forward,
+    it relies on information from the leader to check the quorum. A member that is online, but that this command cannot reach, is
+    skipped with a note.
 
     If the nodes have detected another cluster (split brain), the command prints a line for each cluster, and the steps for
-    keeping one of them. It sends credentials to the other cluster only if both clusters come from the same data.
+    keeping one of the clusters. The command sends credentials to the other cluster only if both clusters originate from the same
+    data.
 
     With `--dir`, the command checks the permissions, the file system and the free space of a data directory. If no node uses the
-    directory, it also verifies all files.
+    directory, the command also verifies all files.
     """
     nodes: dict[str, dict[str, Any]] = {}
     if directories:
