@@ -191,7 +191,7 @@ def parse_users(path: str, data: bytes) -> dict[str, User]:
 
 
 def line_of(user: User) -> bytes:
-    """Return the line of a user, without a newline."""
+    """Serialize a user as one line of the user file, without a newline."""
     return _encoder.encode(UserRecord(*fields_of(user)))
 
 

@@ -156,9 +156,9 @@ class Compare:
     The attributes are `value`, `version`, `create_revision`, `mod_revision` and `lease`. The operators are `==`, `!=`, `<` and
     `>`.
 
-    **Values are compared byte by byte, and not as numbers**, so `"5" > "19"` is true. The client logs a warning the first time that
-    `<` or `>` gets a number without leading zeros. To check a number, read the key, test the number in Python, and compare the
-    key's `mod_revision` in the transaction. Numbers of one fixed length, such as dates, can be compared directly.
+    **Values are compared byte by byte, and not as numbers**, so `"5" > "19"` is true. The client logs a warning the first time
+    that `<` or `>` gets a number without leading zeros. To check a number, read the key, test the number in Python, and compare
+    the key's `mod_revision` in the transaction. Numbers of one fixed length, such as dates, can be compared directly.
     """
 
     def __init__(self, key: str | bytes, is_prefix: bool = False) -> None:

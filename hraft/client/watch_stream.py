@@ -273,7 +273,7 @@ class WatchStream:
         return response.stream
 
     def _warn_of_older_cluster(self, response: Response) -> None:
-        """Log a warning if the watch cannot resume because the node belongs to another cluster, which has older data.
+        """Log a warning if the watch cannot resume because the node belongs to a related cluster that has older data.
 
         Background watches are skipped: they belong to mirrors, which log their own warning.
         """

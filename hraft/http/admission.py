@@ -68,7 +68,8 @@ class ConnectionPriority(IntEnum):
     UNKNOWN = 2
     #: A user has been served data, such as keys.
     SERVED = 3
-    #: A user has renewed a lease. In HTTP/2: a user was sent data while a stream stays open, which may be renewing a lease.
+    #: A user has renewed a lease on this connection. An HTTP/2 connection also gets this priority when the node sends data on a
+    #: user's stream that stays open, because such a stream may be renewing a lease.
     HOLDING = 4
 
 

@@ -268,7 +268,8 @@ class Http2Connection(protocol.Protocol):
         self._idle_since_seconds = 0.0
         self._standing = NEW
         self.has_logins = site.admission.has_logins
-        #: When an authenticated user last used this connection; initially, when the connection was made.
+        #: When a user last used this connection; initially, when the connection was made. A user is an authenticated client, or
+        #: any client if authentication is off.
         self._user_seen_seconds = self._clock.seconds()
         #: The timer for the next check for stalled streams. On a closing connection, it is the timeout that aborts the
         #: connection.

@@ -46,8 +46,8 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     save_in_writer: RunInThread
     #: Runs a function in the thread that writes and reads whole snapshots.
     run_in_background: RunInThread
-    #: Runs a function in the thread that reads and writes the chunks of snapshot transfers. This is a separate thread, so that a
-    #: chunk never waits until a whole snapshot is written or read.
+    #: Runs a function in the thread that reads and writes the chunks of snapshot transfers. This is a separate thread, so that
+    #: chunks do not queue behind the jobs of `run_in_background`, which write and read whole snapshots.
     run_in_transfers: RunInThread
     #: The random source: `choose(low, high)` returns an integer in [low, high].
     choose: Callable[[int, int], int]

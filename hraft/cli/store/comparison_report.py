@@ -73,8 +73,8 @@ class ComparisonReport:
         paths = {key: tuple(key.removeprefix(self._prefix).split("/")) for key in documented}
         causes = PathIndex(paths.values())
         differing = [_split(path) for path in comparison.differing - comparison.wrong.keys()]
-        # A differing field that overlaps no documented difference was computed by a validator. Any other field may be its cause,
-        # so in that case all documented differences are reported.
+        # If the path of a differing field overlaps the path of no documented difference, a validator must have computed the
+        # field. The validator may have used any other field, so all documented differences are then reported as possible causes.
         has_computed_field = any(not causes.overlapping(path) for path in differing)
         changed, varying = PathIndex(differing), PathIndex(map(_split, comparison.varying))
         for key, text in documented.items():

@@ -178,8 +178,9 @@ class QueueEntry:
             if seen.count == len(seen.pairs) and not etcd.among(seen.pairs):
                 self.etcd = None
             return done
-        # Reading the keys of etcd clients was forbidden. The user may only have access to the queue's keys, so join without that
-        # read. Then try the read separately, because the user may have been granted all its permissions just now.
+        # Reading the keys of etcd clients was forbidden, probably because the user's permissions cover only the queue's keys. So
+        # join without that read. An admin can grant the user's permissions between the refusal and the join, so try the read
+        # again afterwards.
         done = await self._client.txn((), operations)
         try:
             etcd.keys_count = await self._client.count(start=etcd.start, end=etcd.end)

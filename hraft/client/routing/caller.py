@@ -45,9 +45,9 @@ from hraft.client.wire.encoding import read_cluster
 from hraft.client.wire.messages import Request, Response, error_from, problem_document, revision_of
 from hraft.limits import CLIENT_TIMEOUT_SECONDS
 
-#: Once a call has tried every node, it is not retried with less than this time left, provided that it certainly was not executed.
-#: Such a short attempt could time out, which would turn a clean failure into an unknown outcome. For a call with a short
-#: deadline, the threshold is lower (see `_last_try_seconds`).
+#: The shortest remaining time in which another attempt is worthwhile. A shorter attempt could time out, which would turn a clean
+#: failure into an unknown outcome. So a call fails early if it has tried every node, certainly was not executed, and has less
+#: than this time left. For a call with a short deadline, the threshold is lower (see `_last_try_seconds`).
 CLIENT_LAST_TRY_SECONDS = 1.0
 #: Before its first write, a client checks that all endpoints belong to the same cluster. Once one endpoint has reported its
 #: cluster, the client waits at most this long for each further endpoint.

@@ -322,9 +322,9 @@ class Wait:
         """
         own, endpoints = self._own, self._probes.endpoints
         may_stay = self._is_background and not self._request.is_streamed
-        # A hedged request, such as a lease renewal, does not share a pending probe that began before `lost_until`. The fault that
-        # has dropped the request may have dropped a probe sent at about the same time, and a renewal has no time to find that
-        # out. The price is that a client with many leases sends more probes.
+        # A network fault that drops this request can also drop a probe that was sent at about the same time, before `lost_until`.
+        # A hedged request, such as a lease renewal, has no time to wait until such a probe times out. So the request sends a new
+        # probe instead of reusing the pending one. The price is that a client with many leases sends more probes.
         lost_until = self._sent_at + self._span_seconds / 4 if self._hedge is not None else -inf
         if not own and may_stay and self._probes.has_heard(self._url, self._sent_at):
             # The node has responded to another call since this attempt began, so probe the same node first. That call has left a

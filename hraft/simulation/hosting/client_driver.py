@@ -42,7 +42,7 @@ _THREAD_SECONDS = 0.02
 
 
 class SimulatedClient(Client):
-    """A client that does not depend on the real process: it reads no environment variables, wall clock or process id."""
+    """A client whose behaviour does not depend on the real process's environment variables, wall clock or process id."""
 
     def __init__(self, driver: SimulatedDriver, endpoints: str | Iterable[str], **options: Unpack[ClientOptions]) -> None:
         super().__init__(driver, endpoints, **options)

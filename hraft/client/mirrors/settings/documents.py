@@ -132,7 +132,8 @@ class _Place(NamedTuple):
     #: The key of the value. If the value is nested in JSON, this is the key that stores the JSON.
     key: str
     is_in_pydantic: bool = False
-    #: Whether an enclosing model has a validator or an alias that may read names other than its declared fields.
+    #: Whether an enclosing model has a validator, a custom `__init__` or an alias that may read names other than its declared
+    #: fields.
     may_rename: bool = False
     #: Returns the default of the field, or MISSING.
     default: Callable[[], object] = lambda: MISSING
