@@ -74,7 +74,7 @@ def test_a_wrong_value_at_the_start(client):
     block = client.mirror("wrong/", model=Settings)
     with pytest.raises(InvalidSettings), block:
         pass
-    assert not block._slot.synchronizer.followers
+    assert not block._slot.synchronizer.task_tokens
     settings = client.mirror("wrong/", model=Settings)
     with pytest.raises(InvalidSettings, match="wrong/first"):
         _ = settings.value

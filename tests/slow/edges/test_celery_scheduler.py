@@ -355,7 +355,7 @@ def test_an_entry_with_a_wrong_value_begins_anew(world, client, caplog, value):
     client.put("celery/shop/runs/report", value)
     world.run(world.elected_beat(), seconds=61)
     assert ["report"] == world.tasks()
-    assert "'report' begins anew" in caplog.text
+    assert "'report' restarts its schedule" in caplog.text
 
 
 def test_a_signal_in_a_tick_leaves_the_closing_to_the_end_of_the_service(world, client, monkeypatch):

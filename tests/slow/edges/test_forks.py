@@ -124,7 +124,7 @@ with forks.delaying_forks(3600):
     in_child(lambda: in_child(lambda: None))
 """,
     "a fork while another thread begins anew after the last one": """
-class Slow(handles.Inherited):
+class Slow(handles.ForkAware):
     def _after_fork(self):
         if threading.current_thread().name == "first":
             entered.set()

@@ -102,7 +102,7 @@ def test_a_node_of_a_fixture_of_your_own(tmp_path: Path) -> None:
 
 def test_a_node_that_cannot_start(tmp_path: Path) -> None:
     """The error contains the reason, because the log is in a temporary directory."""
-    with pytest.raises(HraftError, match=r"did not start: hraft: .*--snapshot-entries 0: must be a whole number"):
+    with pytest.raises(HraftError, match=r"did not start: hraft: .*--snapshot-entries 0: must be an integer"):
         NodeProcess(tmp_path / "node", "--snapshot-entries", "0").start()
 
 

@@ -16,9 +16,9 @@ from tests.cli.store.import_export_cases import COMPARISONS_COUNT
     ("number", "error", "code", "message"),
     [
         (1, Unavailable("down"), 3, "hraft: down"),
-        (1, OutcomeUnknown("lost"), 4, "0 of 200 keys were written, and 64 more may have been; repeat"),
+        (1, OutcomeUnknown("lost"), 4, "0 of 200 keys were written, and 64 more may have been; run"),
         (3, Unavailable("down"), 4, "128 of 200 keys were written; run the command again to write the rest. The next request"),
-        (3, Refused("full", "quota_exceeded"), 4, "128 of 200 keys were written; repeat"),
+        (3, Refused("full", "quota_exceeded"), 4, "128 of 200 keys were written; run"),
         (4, SystemExit(128 + signal.SIGTERM), 143, "192 of 200 keys were written, and 8 more may have been"),
         (2, KeyboardInterrupt(), 130, "64 of 200 keys were written"),
     ],
