@@ -68,7 +68,7 @@ class LockQueues:
     """Runs the calls on one node that wait for a lock or an election.
 
     A call puts its key into the queue (`_join`), and waits until no older key is left (`_wait_until_first`). If the call fails or
-    is cancelled, a background task deletes its key (`_leave`).
+    is cancelled, a background task deletes its key (`_leave`), unless another call with the same lease may need that key.
 
     The calls raise either EtcdError or an error that `error_of` can translate.
     """
@@ -141,7 +141,10 @@ class LockQueues:
         return task.addBoth(ended)
 
     async def _with_retries(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Call `attempt`, and retry it for as long as it fails for lack of a leader. `attempt` must be idempotent."""
+        """Call `attempt`, and retry it for as long as it fails for lack of a leader. `attempt` must be idempotent.
+
+        Retrying ends when this node stops.
+        """
         while True:
             try:
                 return await attempt()

@@ -605,7 +605,10 @@ class Event(Struct):
 
 
 class WatchResponse(Struct):
-    """A message in a watch stream: the events of one or more revisions, or a notice that a watch was created or cancelled."""
+    """A message in a watch stream: events, a progress report, or a notice that a watch was created or cancelled.
+
+    The events may belong to one or more revisions.
+    """
 
     header: ResponseHeader
     watch_id: int = 0

@@ -221,7 +221,8 @@ class EtcdService:
 
         A result of None means that the watch starts at the current revision. Unless this node already has the requested revision,
         the plan first catches up with the leader. If there is no leader, the watch starts with the data that this node has, and
-        receives the missing changes later.
+        receives the missing changes later. A watch from the current revision fails if this node has not caught up since it
+        started.
         """
         # Subtract 2 to convert the start revision: store revisions are one lower than etcd's, and `since` is exclusive, whereas
         # `start_revision` is inclusive. A negative start becomes -1, which is older than any history.
@@ -518,7 +519,7 @@ class EtcdCall(Struct, frozen=True):
         )
 
 
-#: The calls that a node still answers when it has stopped serving clients because of a split brain.
+#: The calls in `CALLS` that a node still answers when it has stopped serving clients because of a split brain.
 _STATUS_CALLS: Final = ("Maintenance/Status", "Maintenance/Alarm", "Cluster/MemberList", "Auth/AuthStatus", "Auth/Authenticate")
 
 CALLS: Final = (

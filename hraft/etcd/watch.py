@@ -103,7 +103,7 @@ class EtcdWatch(WatchFilter):
         return self._encoded(message)
 
     def begin(self, revision: int) -> bytes:
-        """Return the "created" message. Its header has the store's current revision, even if the watch starts earlier."""
+        """Return the "created" message. Its header has the store's current revision, wherever the watch starts."""
         return self.message(created=True)
 
     def change(self, revision: int, events: Sequence[bytes]) -> bytes:

@@ -12,7 +12,8 @@ These limits ensure that no client can block the node:
 - `memory.py` limits the total size of the buffered data.
 - `hraft/limits.py` limits the number of keys in a log entry, so that no entry takes longer than 50 ms to apply.
 - `http/admission.py` defines which clients have priority when the node is busy or at its connection limit.
-- The request bodies of unauthenticated clients are not stored, except for small ones in the etcd API, such as a login.
+- If authentication is on, the request bodies of unauthenticated clients are not stored, except for small ones in the etcd API,
+  such as a login.
 - A client that does not read its responses times out. The timeout restarts each time the connection's write buffer drains. The
   kernel accepts only 128 KiB of unsent data (`TCP_NOTSENT_LOWAT`), so the buffer drains often even for a slow reader.
 """

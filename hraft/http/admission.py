@@ -1,13 +1,14 @@
 """Admission control: which clients have priority when a node is busy or at its connection limit.
 
-Clients that hold a lease come first, then clients that are already connected, and new clients last.
+Clients that hold something, such as a lease, come first, then clients that are already connected, and new clients last.
 
 A busy node serves the other nodes and lease renewals before other requests, and new TLS handshakes last. It drops a handshake
 that has waited for 7 s. Renewals through gRPC have no priority over other requests. A leader does not expire a lease if a renewal
 for that lease has reached the leader.
 
 A node at its connection limit first tries to make room for a new client. If it cannot, it answers with 503 `too_many_connections`
-and `Retry-After`, and logs a warning at most once a minute. To make room, it closes an existing connection:
+and `Retry-After`, and logs a warning at most once a minute. It still serves the urgent requests of guests (see below). To make
+room, it closes an existing connection:
 
 - A connection on which a user has accessed keys is protected until it has been idle for 10 s.
 - A connection that has renewed a lease is protected until it has been idle for 30 s.
@@ -53,7 +54,7 @@ LOGIN_SECONDS = 2.0
 
 
 class ConnectionPriority(IntEnum):
-    """The priority of a connection when the node must close one to make room. Lower values are closed first.
+    """The priority of a connection when the node must close one to make room. Lower values are normally closed first.
 
     The priority depends on what the client has done on the connection. Only a user (an authenticated client, or any client if
     authentication is off) can reach SERVED and HOLDING.
@@ -68,8 +69,9 @@ class ConnectionPriority(IntEnum):
     UNKNOWN = 2
     #: A user has been served data, such as keys.
     SERVED = 3
-    #: A user has renewed a lease on this connection. An HTTP/2 connection also gets this priority when the node sends data on a
-    #: user's stream that stays open, because such a stream may be renewing a lease.
+    #: A user has renewed a lease on this HTTP/1 connection, or has succeeded with another request in `Patterns.renewals`. An
+    #: HTTP/2 connection gets this priority when the node sends data to a user while any stream stays open, because that stream
+    #: may be renewing a lease.
     HOLDING = 4
 
 
@@ -168,9 +170,10 @@ class IdleConnections(Generic[C]):
             queue.pop(connection, None)
 
     def replaceable(self, now: float, has_logins: bool) -> C | None:
-        """Return the connection to close in order to make room, or None if no connection has been idle long enough.
+        """Return the connection to close in order to make room, or None if no connection may be closed yet.
 
-        Lower priorities are tried first. Within a priority, the connection that has been idle longest is chosen.
+        Lower priorities are tried first; `_ORDER_WITH_LOGINS` has one exception. Within a priority, the connection that has been
+        idle longest is chosen, if it has been idle long enough.
         """
         for standing, kept_seconds in _ORDER_WITH_LOGINS if has_logins else KEPT_SECONDS.items():
             oldest = self._oldest(standing)

@@ -77,7 +77,7 @@ GATHERING_COUNT, _REGULAR_SECONDS = 200, 0.5
 class HttpApplication(Protocol):
     """The application that a site serves."""
 
-    #: The value of the X-Hraft-Cluster header in each response. If it is empty, the header is omitted.
+    #: The value of the X-Hraft-Cluster header in responses (see `ServerHeaders`). If it is empty, the header is omitted.
     cluster: bytes
     #: Answers the requests of HTTP/2 connections. None means that HTTP/2 is not supported.
     http2: Application | None
@@ -118,7 +118,10 @@ class Site(Protocol):
 
 
 class ServerHeaders:
-    """The headers that all responses share: Server, Date and X-Hraft-Cluster. They are rendered once per second."""
+    """The headers that HTTP/1 responses share: Server, Date and X-Hraft-Cluster. They are rendered once per second.
+
+    The error responses of `HttpConnection.refuse` do not use this class.
+    """
 
     def __init__(self, cluster: bytes) -> None:
         self._cluster_line = b"%b: %b\r\n" % (CLUSTER, cluster) if cluster else b""
@@ -227,7 +230,7 @@ class HttpConnection(protocol.Protocol):
         self._is_paused = False
 
     def serve(self, api: HttpApplication, common: ServerHeaders) -> None:
-        """Switch to `api`, starting with the next request. `common` renders the headers that all responses share."""
+        """Switch to `api`, starting with the next request. `common` renders the headers that its responses share."""
         self._api = api
         self._common = common
         self._admission = self._site.admission

@@ -147,8 +147,8 @@ class Http2Stream:
         self.headers = dict(headers)
         #: The client's address.
         self.peer = peer
-        #: Records whether the client is authenticated. The receiver attaches it to each `Request` that it builds from this
-        #: stream.
+        #: Records whether the client is authenticated; any client counts if authentication is off. The receiver attaches it to
+        #: each `Request` that it builds from this stream.
         self.sender = Sender(not connection.has_logins)
         self.opened_seconds = now
         #: How much this stream counts against SHARED_STREAMS_COUNT; 0 if it is within its connection's own quota.
@@ -357,7 +357,8 @@ class Http2Connection(protocol.Protocol):
     def turn(self) -> tuple[ConnectionPriority, float] | None:
         """The connection's priority and the time since when it is idle, or None if it must not be closed to make room.
 
-        As with `HttpConnection.turn`, the result is None while the node is working for an authenticated user.
+        As with `HttpConnection.turn`, the result is None for a guest (a connection accepted beyond the limit), and while the
+        connection of an authenticated user (any client, if authentication is off) is busy or closing.
         """
         if self._is_guest:
             return None

@@ -19,7 +19,7 @@ MEANINGFUL: Final = frozenset(
         # Kept only so that `hraft.web.parameters.check_headers` can refuse a PUT that has this header.
         b"content-range",
         # These headers are for the access control in `hraft.web.guard`. Once it has authenticated a user, it removes them before
-        # the handler sees the request.
+        # the handler sees the request, except for a batch, whose requests are checked separately.
         *(b"authorization", b"origin", b"sec-fetch-site", b"sec-fetch-mode", b"sec-fetch-dest"),
     }
 )
@@ -53,7 +53,8 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     - `path` and `query` are still percent-encoded. Neither includes the question mark between them.
     - `headers` contains the received headers that are listed in MEANINGFUL. Headers with the same name keep their order.
     - `host` is the Host header, or the host in the request line if that has an absolute URL. `peer` is the client's address.
-    - `user` is the user name. The authentication guard sets it if authentication is on and the endpoint requires a login.
+    - `user` is the user name. The authentication guard sets it if authentication is on and the endpoint requires a login. For a
+      batch, it is set only in the individual requests.
     - `secret_hash` identifies the password or token that was used. The guard sets it only for an endpoint that may wait. It
       remains among the user's hashes until that password or token is revoked.
     - `sender` is None unless the request comes directly from a connection of `hraft.http.site`.

@@ -46,7 +46,7 @@ class Problem(Exception):
         first = {"type": "about:blank", "title": REASONS.get(self.status, "Error"), "status": self.status, "detail": self.detail}
         document = {**first, **self.members}
         if method in (b"GET", b"HEAD"):
-            # `outcome` reports whether a write was executed, so it is omitted for reads.
+            # `outcome` reports whether a write was executed, so it is omitted for these methods, which only read.
             document.pop("outcome", None)
         return msgspec.json.encode(document)
 

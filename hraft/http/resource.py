@@ -74,9 +74,10 @@ def new_app() -> Klein:
 class ApiResource(KleinResource):
     """Serves an application whose endpoints take a Request, return a Response or a Deferred of one, and never fail.
 
-    - `cluster` is sent in the X-Hraft-Cluster header of each response, unless `cluster` is empty.
+    - `render` sends `cluster` in the X-Hraft-Cluster header of each response, unless `cluster` is empty.
     - `memory` limits the data that is buffered for slow clients.
-    - `refused` is called with the request and the response whenever the server refuses a request without calling an endpoint.
+    - `refused` is called with the request and the response when a server sends its own error response to a request, without
+      calling an endpoint.
     - `may_wait` returns whether a request can block indefinitely, for example while it waits for a lock.
     """
 

@@ -103,7 +103,7 @@ class Scheduler(TimeBudget):
 
 
 class Renewals(Scheduler):
-    """Schedules HTTP/1 lease renewals. They have their own queue and time budget, so they never wait behind other requests."""
+    """Schedules HTTP/1 lease renewals. They have their own queue and time budget, so other requests do not hold them up."""
 
     def __init__(self, clock: IReactorTime) -> None:
         super().__init__(clock, RENEWALS_TURN_SECONDS)

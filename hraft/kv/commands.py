@@ -13,8 +13,8 @@
     {"op":"once","client":5,"serial":1,"command":{"op":"set", ...}}
     {"op":"user_set","user":"ada","role":"admin","password":"scrypt$..."}   {"op":"user_remove","user":"ada"}
 
-If authentication is on, `lease_grant` and `session_open` also have an `owner`. Keys and values are bytes; `hraft.kv.encoding`
-describes their encoding.
+If authentication is on, `lease_grant` and `session_open` also have an `owner`. The sessions that a node opens for etcd locks
+always have one. Keys and values are bytes; `hraft.kv.encoding` describes their encoding.
 
 The log is replayed after a restart, possibly by a later hraft version. So the effect of an encoded command must never change, and
 neither must any limit that affects its outcome. `hraft.feature_level` describes how to add a new command or field.

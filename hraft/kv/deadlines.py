@@ -1,7 +1,8 @@
 """The deadlines at which keys with a time to live (TTL) expire.
 
 The store has no clock. Its time is the value in the last `AdvanceTime` command, which the leader writes to the log (see
-`hraft.server.key_expiry`). So the store's time is the same on all nodes and after a restart.
+`hraft.server.key_expiry`). So the store's time is the same on all nodes and after a restart. While there are no deadlines, the
+time is 0.
 
 A put command contains no timestamp. The deadline of its key is therefore 0 until a following `AdvanceTime`, normally the next
 one, starts the countdown. The TTL counts from the time in that command. This way, a key never expires too early.

@@ -45,8 +45,9 @@ class StoredResult(msgspec.Struct, frozen=True):
 class Session:
     """A client session, with the results of its recent writes.
 
-    `owner` is the user who opened the session, or "" without authentication. The results of all serial numbers up to `floor` have
-    expired, and `answers` contains the results of higher serial numbers.
+    `owner` is the user who opened the session, or "" without authentication. The sessions that a node opens for etcd locks always
+    have a special owner. The results of all serial numbers up to `floor` have expired, and `answers` contains the results of
+    higher serial numbers.
 
     `answers` is copy-on-write, because snapshots share it. `age` is the number of snapshots (calls of `Sessions.as_of_now`) that
     had been taken when `answers` was created. If another snapshot was taken since then, `answers` is copied before it is changed.
