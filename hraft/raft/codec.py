@@ -1,6 +1,7 @@
 """Encode entries, configurations and snapshot metadata as JSON lines, for the log files and for messages between nodes.
 
-An entry has exactly one encoding. Decoding refuses a line that encoding would not produce byte for byte.
+An entry has exactly one encoding. Decoding refuses a line that encoding would not produce byte for byte. The one exception is the
+empty `replicas` field that hraft 0.2 could write into a configuration (`_NO_REPLICAS`).
 """
 
 from __future__ import annotations
@@ -83,8 +84,8 @@ def encode_entries(entries: Iterable[Entry]) -> bytes:
 def decode_entry(line: bytes) -> Entry:
     """Decode an entry from one line of JSON, which must include its newline.
 
-    Raises BadMessage for a line that `new_entry` would not produce. Raises FormatUnknown for a configuration with a higher
-    feature level than this release supports.
+    Raises BadMessage for a line that `new_entry` would not produce, apart from an empty `replicas` field (`_NO_REPLICAS`). Raises
+    FormatUnknown for a configuration with a higher feature level than this release supports.
     """
     if len(line) > ENTRY_BYTES:
         raise BadMessage(f"an entry of {len(line)} bytes is longer than the limit of {ENTRY_BYTES}: {_excerpt(line)}")
@@ -173,7 +174,10 @@ def _is_deeper_than(texts: bytes, depth: int) -> bool:
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """Encode a configuration as one JSON object without a newline. Members are listed in the order in which they joined."""
+    """Encode a configuration as one JSON object without a newline.
+
+    The voters are listed in the order in which they became voters, and the learners in the order in which they joined.
+    """
     return msgspec.json.encode(
         _Configuration(
             dict(configuration.voters),
@@ -196,8 +200,8 @@ def encode_snapshot(snapshot: Snapshot) -> bytes:
 def decode_snapshot(data: bytes) -> Snapshot:
     """Decode the metadata of a snapshot.
 
-    Raises BadMessage for data that `encode_snapshot` would not produce. Raises FormatUnknown for a higher feature level than this
-    release supports.
+    Raises BadMessage for data that `encode_snapshot` would not produce, apart from an empty `replicas` field (`_NO_REPLICAS`).
+    Raises FormatUnknown for a higher feature level than this release supports.
     """
     record = _decode(_snapshots, data, "a snapshot's description")
     snapshot = Snapshot(record.index, record.term, _configuration(record.configuration, data))

@@ -39,7 +39,7 @@ def tick(state: RaftState) -> None:
 
 
 def leader_disconnected(state: RaftState) -> None:
-    """Shorten the election timeout, because the connection to the leader was closed and the leader has probably crashed.
+    """Shorten the election timeout, because there is no connection to the leader and the leader has probably crashed.
 
     The random timeout is replaced by one that depends on the node's position among the sorted voter ids. The voters then time out
     one after another, so the first one usually wins without a split vote.
@@ -117,7 +117,10 @@ def count_own_vote(state: RaftState, saved: HardState) -> None:
 
 
 def _request_votes(state: RaftState, campaign: Campaign) -> None:
-    """Send a request to each voter whose vote or pre-vote is missing. This is called periodically, since messages may be lost."""
+    """Request the missing pre-votes or votes. This is called periodically, since messages may be lost.
+
+    A voter that has refused its pre-vote is asked again, but a voter that has refused its vote is not.
+    """
     last = last_persisted_id(state)
     for voter in state.configuration.voters:
         if voter == state.node_id or campaign.votes.get(voter) is True:

@@ -367,7 +367,7 @@ class RaftNode:
 
     @property
     def known_leader_id(self) -> str | None:
-        """The leader's id, or None if there is no leader or this node's configuration does not list it.
+        """The leader's id, or None if the leader is unknown or this node's configuration does not list it.
 
         Requests can only be forwarded to a listed leader, because its address comes from the configuration.
         """
@@ -385,9 +385,10 @@ class RaftNode:
 
     @property
     def contradicted_index(self) -> int:
-        """A log index at which a leader's committed entry differs from this node's entry, or 0 if there is no such conflict.
+        """A log index at which a leader contradicts this node's log, or 0 if no leader has done so.
 
-        Such a conflict means that other members have lost data.
+        For example, the leader has committed a different entry there, or lacks an entry that this node has committed. Such a
+        conflict means that other members have lost data.
         """
         return self.state.contradicted_index
 
@@ -467,9 +468,10 @@ class RaftNode:
 
     @property
     def wiped_peers(self) -> tuple[str, ...]:
-        """The followers that have lost data. Empty on a non-leader.
+        """The voters that have lost data. Empty on a non-leader.
 
-        Their logs end before an entry that they acknowledged, or they are voters with an empty log.
+        Their logs are empty, or end before an entry that they acknowledged. A learner that has lost data is not listed, because
+        the leader replicates the log to it again.
         """
         leadership = self.state.leadership
         return () if leadership is None else tuple(peer for peer, progress in leadership.progress.items() if progress.is_wiped)

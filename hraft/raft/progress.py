@@ -91,13 +91,14 @@ class Progress:
         self.first_read_round = 0
         #: Tracks whether a learner has caught up enough to be promoted. None for a voter.
         self.catch_up = catch_up
-        #: Whether the follower has lost data: its log ends before an entry that it acknowledged. The leader sends such a follower
-        #: no entries and no snapshot, and does not count its responses.
+        #: Whether the follower is a voter that has lost data: its log is empty, or ends before an entry that it acknowledged. The
+        #: leader sends such a follower no entries and no snapshot, and does not count its responses.
         self.is_wiped = False
         #: Whether the follower last reported that it could not serve clients as a leader: it must still load a snapshot or apply
         #: a backlog of entries, or it is a voter whose disk is full.
         self.is_behind = False
-        #: For each unacknowledged message: the index of its last entry, and the size of its entries in bytes.
+        #: For each unacknowledged message with entries in the REPLICATE state: the index of its last entry, and the size of its
+        #: entries in bytes.
         self._inflight: deque[tuple[int, int]] = deque()
         self._inflight_bytes = 0
 

@@ -81,8 +81,8 @@ class Configuration(msgspec.Struct, frozen=True):
     An id must never be reused, so `removed` lists the ids of removed members. It keeps only the last REMOVED_IDS_COUNT ids,
     because every configuration entry contains the whole list.
 
-    `feature_level` determines which kinds of commands the members may write into the log (see `hraft.feature_level`). It never
-    decreases.
+    `feature_level` determines what the members may write into the log, such as newer commands and fields (see
+    `hraft.feature_level`). It never decreases.
 
     Invariants: no id is in more than one of `voters`, `learners` and `removed`; no two members have the same address; each id in
     `replicas` is a learner.

@@ -35,9 +35,9 @@ class ScheduledBackups(Service):
     `node()` returns the node to back up, or None until the node has joined its cluster. `run_in_thread` must use a dedicated
     thread, so that a slow backup disk does not delay the node's snapshots.
 
-    `report(problem)` is called with the reason if a backup has failed, unless the cause is that there is no leader or that the
-    node is still joining. It is also called if no backup has succeeded for two intervals plus the retry delay. It is called with
-    an empty string after each successful backup.
+    `report(problem)` is called with the reason if a backup has failed, unless the node could not serve a linearizable read, for
+    example because there is no leader or the node is still joining. It is also called if no backup has succeeded for two
+    intervals plus the retry delay. It is called with an empty string after each successful backup.
 
     If `directory` is on the same disk as `data_directory`, a backup fails before the free space comes near `reserve_bytes`.
     """
@@ -105,7 +105,10 @@ class ScheduledBackups(Service):
         backup.addCallbacks(self._succeeded, self._failed, errbackArgs=(directory,)).addBoth(self._schedule_next, directory)
 
     async def _back_up(self, directory: str) -> int:
-        """Write a backup unless the store is unchanged since the last backup. Return the last log index that it covers."""
+        """Write a backup, and return the last log index that it covers.
+
+        Write nothing if the node has applied no log entry since the last backup of this process.
+        """
         node = self._node()
         if node is None:
             raise ReadFailed("this node has not joined its cluster yet")
@@ -161,7 +164,8 @@ class ScheduledBackups(Service):
         if failure.check(HraftError, OSError):
             _log.error("scheduled backup to {directory} failed: {reason}", directory=directory, reason=reason)
             if failure.check(ReadFailed):
-                # Do not report a problem yet: there is no leader, or this node is still joining, so the retry may succeed.
+                # Do not report a problem yet, because the retry may succeed. The usual causes are that there is no leader, or
+                # that this node is still joining.
                 return
         else:
             _log.failure("internal error in a scheduled backup", failure)

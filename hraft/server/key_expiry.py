@@ -1,7 +1,7 @@
 """Expires keys that have a time to live (TTL).
 
-The store keeps the deadlines of these keys, but reads no clock. It has its own time instead, which the leader advances by writing
-`AdvanceTime` entries to the log.
+From feature level 2 on, the store keeps the deadlines of these keys. It reads no clock, but has its own time, which the leader
+advances by writing `AdvanceTime` entries to the log.
 
 The store's time must never pass faster than real time, or a key would expire early. The time in an entry was read from the
 leader's clock before any node applied that entry. So each node can safely take the last time that it applied, and count on from

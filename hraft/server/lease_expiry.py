@@ -52,7 +52,7 @@ LEASE_RETRY_SECONDS = 0.5
 _log = Logger()
 #: The leader removes the deadlines of revoked leases once it has more deadlines than twice the number of leases plus this margin.
 _REVOKED_COUNT = 1_000
-#: With more than _MANY_LEASES_COUNT leases, the leader waits at least _CHECK_SECONDS after a check that found no expired lease.
+#: With more than _MANY_LEASES_COUNT leases, the leader waits at least _CHECK_SECONDS after a check that found nothing to do.
 _MANY_LEASES_COUNT, _CHECK_SECONDS = 1_000, 0.05
 
 
@@ -97,7 +97,7 @@ class _Leadership:
         self.ending: set[int] = set()
         #: The leases in `ending` whose proposal has an unknown outcome: its entry may still be committed at any time.
         self.undecided: set[int] = set()
-        #: The highest lease id that this leader has seen. Leases that are granted afterwards have higher ids.
+        #: The highest lease id that this leader has picked up for timing. Leases that are granted afterwards have higher ids.
         self.newest = 0
         #: Whether `_forget_ended` is running. While it runs, the items that it has not checked yet are missing from `due`.
         self.is_forgetting = False

@@ -16,7 +16,8 @@ class RestoredCluster:
     Raft log rather than from a separate flag. A write is in the log before it is acknowledged, so the result is correct after any
     crash, and also if an earlier release has run the node in the meantime.
 
-    When in doubt, the cluster counts as used. That is the safe choice, because no node discards a used cluster in a split brain.
+    When in doubt, the cluster counts as used. That is the safe choice, because in a split brain, an unused cluster is assumed to
+    have no writes to lose, and may be discarded.
     """
 
     def __init__(self, node: NodeService, restored_index: int | None, has_directory: bool) -> None:

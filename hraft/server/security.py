@@ -275,10 +275,10 @@ class Access:
             self._users.look()
 
     def report(self, node: NodeService, identity_of: Callable[[str], PeerIdentity | None]) -> None:
-        """Start using the users in the node's store, and start raising the node's alarms about authentication.
+        """Start raising the node's alarms about authentication. With --auth, also start using the users in the node's store.
 
-        One alarm is active while the user file cannot be used. Another is active while authentication is enabled on only some of
-        the members.
+        One alarm is active while the user file cannot be used. Another is active while authentication is off on a member,
+        although another member has it enabled or the store contains users.
 
         `identity_of(member)` returns the identity that a connected peer sent in its handshake.
         """
@@ -329,9 +329,10 @@ class Access:
             )
 
     def _own_names(self) -> list[str]:
-        """Return this machine's host name and every host in the node's options, as names that HTTP requests may use.
+        """Return this node's own host names, which the Host header of an HTTP request may contain.
 
-        The --join hosts are included because a node can have several names, and --join often lists the node itself.
+        These are the machine's host name, and the hosts in --haddr, in the advertised addresses and in --join. The --join hosts
+        are included because a node can have several names, and --join often lists the node itself.
         """
         settings = self._settings
         addresses = [each for each in (settings.http_listening, *settings.join_targets) if isinstance(each, Address)]
