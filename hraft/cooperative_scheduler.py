@@ -70,9 +70,10 @@ class CooperativeScheduler(TimeBudget):
     """Runs generators (`Steps`) as jobs, for a limited time in each turn (event loop iteration).
 
     There is a queue of short jobs and a queue of large jobs, and each runs its jobs in the order of their arrival. `start` adds a
-    job to the short queue, from which it moves to the large queue after `SHORT_STEPS_COUNT` steps. A job that `begin` runs
-    immediately is in the large queue from the start. In each turn, each queue runs for about `slice_seconds`, and at least one
-    step runs. Large jobs run one after the other, so that only one large result is in memory.
+    job to the short queue, from which it moves to the large queue after `SHORT_STEPS_COUNT` steps, or sooner while `PARKED_COUNT`
+    large jobs are queued. A job that `begin` runs immediately is in the large queue from the start. In each turn, each queue runs
+    for about `slice_seconds`, and at least one step runs. Large jobs run one after the other, so that only one large result is in
+    memory.
 
     Cancelling a Deferred that this class returns stops its job, and closes the generator.
     """

@@ -10,7 +10,7 @@ from msgspec import Struct
 # --- requests ------------------------------------------------------------------------------------
 #: The maximum size of an HTTP request body. A value of 1.5 MiB, which is etcd's limit, needs 2 MiB in base64.
 REQUEST_BODY_BYTES = 2304 * 1024
-#: The maximum nesting depth of JSON in a request.
+#: The maximum nesting depth of the JSON in a command for the Raft log.
 REQUEST_JSON_DEPTH = 64
 #: The maximum length of a key. A percent-encoded key has to fit into an HTTP request line.
 KEY_BYTES = 1024
@@ -32,13 +32,13 @@ WAITING_PROPOSALS_COUNT = 100_000
 APPLY_LAG_ENTRIES_COUNT = 50_000
 #: How long a linearizable read may wait for the leader to be confirmed.
 READ_TIMEOUT_SECONDS = 5.0
-#: How long a join request may wait for the node to become a member.
+#: How long a join request may wait for the node to become a member. Removals and promotions wait equally long to be committed.
 JOIN_TIMEOUT_SECONDS = 10.0
 
 # --- transactions and leases ---------------------------------------------------------------------
 # The limits in this section determine the results of commands in the Raft log. These results must be the same on all nodes and in
-# all later versions, so the limits never change (see `hraft.feature_level`). They also ensure that an entry, which is applied
-# within one event loop iteration, takes less than 50 ms.
+# all later versions, so the limits never change (see `hraft.feature_level`). They also bound the time to apply an entry. That
+# happens within one event loop iteration, which must take less than 50 ms.
 #: The maximum number of comparisons in a transaction, and of operations in each of its branches, including those of nested
 #: transactions.
 TRANSACTION_OPERATIONS_COUNT = 128
@@ -142,7 +142,8 @@ READY_LAG_ENTRIES_COUNT = 1000
 # --- log and snapshots ---------------------------------------------------------------------------
 #: The maximum size of one log entry. One byte of a request body can take up to six bytes in the entry, because of JSON escapes.
 ENTRY_BYTES = 8 * 1024 * 1024
-#: A snapshot is written when the log has grown by this many entries or bytes.
+#: A snapshot is written when the log has grown by this many entries or bytes. For a large store, the limit in bytes is higher
+#: (see `BackgroundChecks.longest_log_bytes`).
 SNAPSHOT_ENTRIES_COUNT = 100_000
 SNAPSHOT_LOG_BYTES = 64 * 1024 * 1024
 #: The number of log entries before a snapshot that are kept, so that followers that are slightly behind can catch up from the

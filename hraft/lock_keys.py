@@ -26,8 +26,9 @@ class LockHolder(msgspec.Struct, frozen=True):
     """The program that holds a lock, as it describes itself. Fields that the holder has not stored are empty.
 
     `program` is the program's name. Its arguments are left out, because they may contain secrets. `since_seconds` is the Unix
-    time at which the holder acquired the lock, by the holder's clock. `limit` is the maximum number of simultaneous holders, as
-    this holder has specified it.
+    time at which the holder acquired the lock, by the holder's clock. While a client waits for the lock, and briefly afterwards,
+    it is the time at which the wait began. `limit` is the maximum number of simultaneous holders, as this holder has specified
+    it.
     """
 
     host: str = ""

@@ -1,11 +1,11 @@
 """Converts between the names of cluster members and their ids in Raft.
 
-An id belongs to one data directory and is never reused, because Raft counts votes and acknowledged entries by id. But operators,
-dashboards and commands want a machine to keep its name when its disk is replaced. So the first node with a given name uses the
-name as its id, and each later node with that name adds a random number: `node1`, then `node1 (4f9c2a1b)`.
+The id of a voter belongs to one data directory and is never reused, because Raft counts votes and acknowledged entries by id. But
+operators, dashboards and commands want a machine to keep its name when its disk is replaced. So the first node with a given name
+uses the name as its id, and each later node with that name adds a random number: `node1`, then `node1 (4f9c2a1b)`.
 
-Raft, the log and the connections between nodes use ids. Everything that people see uses names. A name cannot be mistaken for an
-id with a number, because `--id` accepts no spaces.
+Raft, its log and the connections between nodes use ids. What people see uses names, although some log and error messages show
+ids. A name cannot be mistaken for an id with a number, because `--id` accepts no spaces.
 """
 
 from __future__ import annotations

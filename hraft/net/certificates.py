@@ -200,7 +200,7 @@ def load(
     The certificate must allow each of the `usages`, and be valid at `now` (seconds since the epoch).
 
     `one_authority` is for connections between nodes, where both ends use the same CA. This end's own certificate must then be
-    signed by a CA in `files.authorities`.
+    a node certificate (see `objection_to_node`), and be signed by a CA in `files.authorities`, if that is set.
     """
     if files.secret is not None:
         where = f"--raft-secret {files.secret}"

@@ -6,8 +6,8 @@
 `SecuredConnection` adds two limits to Twisted's own TLS connection:
 
 - Clients must complete the handshake in time. Otherwise, they could keep connections open forever.
-- Handshakes may use only a part of each event loop iteration, so that they do not delay heartbeats between nodes. When 200
-  clients connect at once, a request on another connection takes up to 0.1 s, compared with 0.7 s with Twisted's class alone.
+- A server's handshakes may use only a part of each event loop iteration, so that they do not delay heartbeats between nodes. When
+  200 clients connect at once, a request on another connection takes up to 0.1 s, compared with 0.7 s with Twisted's class alone.
 
 The price is about 6 % more CPU time for each request on an open connection.
 """

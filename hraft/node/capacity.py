@@ -1,8 +1,9 @@
 """Decides whether the cluster has room for a write, both on its disks and within the size quota of the state machine.
 
 The leader accepts a write only while a majority of the voters has room, because a majority must store the write to commit it. If
-that majority included a full voter, the write would use up the reserve that the voter needs for deletes. A voter is assumed to
-have room unless there is evidence to the contrary, so a new leader accepts writes before the first reports have arrived.
+that majority included a full voter, the write would use up the reserve that the voter needs for deletes. Deletes themselves are
+exempt from this check. A voter is assumed to have room unless there is evidence to the contrary, so a new leader accepts writes
+before the first reports have arrived.
 
 Members report a full disk to the leader, and send their quota in the connection handshake. They need not report the size of their
 state, because it is the same on all members. Only the leader checks for room, before it proposes a command. So nodes with

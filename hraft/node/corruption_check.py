@@ -170,7 +170,7 @@ class CorruptionCheck:
         self._round: _Round | None = None
         #: When a leader last reported that the members' states differ.
         self._reported_seconds = 0.0
-        #: The number of comparisons since startup in which at least two members supplied a hash.
+        #: The number of comparisons that this node has led since startup in which at least two members supplied a hash.
         self.compared_count = 0
 
     def answer(self, request: CompareState) -> StateHash:

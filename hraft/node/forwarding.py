@@ -69,10 +69,11 @@ class Forwarder:
         self.committed_index = 0
 
     def propose(self, command: bytes, failed: Callable[..., Deferred[Any]], *arguments: Any) -> Deferred[Applied]:
-        """Forward a command to the leader, and fire with its result. Fails with NotLeader, ProposalDropped or OutcomeUnknown.
+        """Forward a command to the leader, and fire with its result.
 
-        If the request fails before the leader has reported the command as committed, `failed(failure, *arguments)` is called as
-        the errback. Failures after that report bypass `failed`.
+        Fails with BadCommand, NotLeader, ProposalDropped or OutcomeUnknown. If the request fails before the leader has reported
+        the command as committed, `failed(failure, *arguments)` is called as the errback. Failures after that report bypass
+        `failed`.
         """
         leader_id, request = self._node.known_leader_id, ForwardProposal(command, self._node.current_term, can_compute=True)
         leader = None if leader_id is None else name_of(leader_id)

@@ -272,7 +272,10 @@ class JoinRequests:
         return joiner.deferred
 
     def _try(self, joiner: _Joiner) -> None:
-        """Append the entry that adds the node as a learner. If that is refused temporarily, the next tick retries it."""
+        """Append the entry that adds the node as a learner, or that updates an existing member, such as its address.
+
+        If that is refused temporarily, the next tick retries it.
+        """
         joiner.refused = None
         try:
             if self._member_with_same_name(joiner.node_id) is not None:

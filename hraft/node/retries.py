@@ -32,7 +32,7 @@ from hraft.raft.node import RaftNode
 
 #: From this feature level on, every leader rejects a forwarded command that was addressed to it in an earlier term.
 _TERM_CHECK_LEVEL = 1
-#: The most requests that may wait for a leader; further requests fail at once. HTTP clients alone cannot reach this limit.
+#: The most requests that may wait for a leader; further requests fail at once.
 WAITING_REQUESTS_COUNT = 4096
 
 _NOT_EXECUTED: Final = (NotLeader, ProposalDropped, ReadFailed, PeerUnreachable)

@@ -47,7 +47,7 @@ class Applier:
         applied: Callable[[], None],
         events: EventLog,
     ) -> None:
-        """`applied()` is called after each batch of entries has been applied, and after a snapshot has been restored."""
+        """`applied()` is called after each batch of entries has been applied, and after a snapshot from the leader is loaded."""
         self._environment = environment
         self._clock = environment.clock
         self._policy = environment.snapshot_policy

@@ -42,7 +42,8 @@ else:
 def permissions_of(found: os.stat_result) -> int:
     """Return the permission bits of a file.
 
-    On Windows, always return 0o600. Windows reports 0o666 for all files, regardless of their access control lists.
+    On Windows, always return 0o600. Windows reports at least 0o666 for all files that are not read-only, regardless of their
+    access control lists.
     """
     return stat.S_IMODE(found.st_mode) if HAS_MODES else 0o600
 
