@@ -43,7 +43,7 @@ LOGINS_WAITING_PER_CLIENT_COUNT = 8
 #: The rate limit for one user name from one address: after COUNT failed logins, the client has to wait, and one failure expires
 #: every SECONDS. A login that is cached as valid never waits.
 FAILED_LOGINS_OF_USER_COUNT, FAILED_LOGIN_OF_USER_SECONDS = 10, 6.0
-#: The same kind of rate limit for all failed logins from one address, regardless of the user name.
+#: The same kind of rate limit for all failed password logins from one address, regardless of the user name.
 FAILED_LOGINS_OF_ADDRESS_COUNT, FAILED_LOGIN_OF_ADDRESS_SECONDS = 50, 2.0
 #: How long a wrong password lowers the priority of its address in the password hashing queue. This is much longer than the rate
 #: limits above. In an attack from many addresses, each address gets a password checked only rarely, and its last failure must

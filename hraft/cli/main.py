@@ -162,7 +162,7 @@ class CommandLine(click.Group):
             except OSError:
                 discard(sys.stderr)
         except click.Abort:
-            # The user pressed Ctrl-C at a prompt.
+            # The user pressed Ctrl-C at a prompt, or the input ended there.
             code = 128 + signal.SIGINT
         except OutputFailed as error:
             discard(sys.stdout)

@@ -146,7 +146,7 @@ class Session:
         self.node_timeout_seconds = limits.CLIENT_TIMEOUT_SECONDS
         #: After waiting this long for a response, the command prints which node is unresponsive.
         self.silence_seconds = 1.0
-        #: The credentials that are sent with each request. They are set before the first request.
+        #: The credentials that the client sends with its requests. They are set before the first request.
         self.credentials: Credentials | None = None
 
     def set_option(self, name: str, value: Any) -> None:

@@ -20,7 +20,8 @@ RESTORE_MANIFEST: Final = "kubernetes-restore.yaml"
 def _matching(pattern: str, advice: str) -> Callable[[click.Context, click.Parameter, str | None], str | None]:
     """Return a click callback that rejects an option value unless it matches `pattern`.
 
-    The values are inserted into quoted YAML strings without escaping, so no pattern allows a character that is special there.
+    The values are inserted into the YAML templates without escaping, so no pattern allows a character that is special inside a
+    quoted YAML string.
     """
 
     def check(context: click.Context, option: click.Parameter, value: str | None) -> str | None:

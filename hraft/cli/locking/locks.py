@@ -104,7 +104,7 @@ class Child:
         return end
 
     def terminate(self) -> None:
-        """Send SIGTERM to the command and its descendants, and SIGKILL to those that remain after the grace period."""
+        """Send SIGTERM to the command and, on Linux, its descendants. Those that remain after the grace period get SIGKILL."""
         if self._kill_at_seconds is None:
             self._kill_at_seconds = self._reactor.seconds() + processes.GRACE_SECONDS
             self._signal_all(signal.SIGTERM)
@@ -112,7 +112,7 @@ class Child:
             self._look()
 
     def lose(self) -> None:
-        """Kill the command and its descendants immediately, because another client may already hold the lock."""
+        """Kill the command and, on Linux, its descendants immediately, because another client may already hold the lock."""
         self.is_lost = True
         self._kill_at_seconds = self._reactor.seconds()
         self._look()

@@ -23,7 +23,8 @@ from hraft.client.recipes.once import Job
 from hraft.durations import parse_whole_seconds
 
 _LONGEST_INTERVAL_SECONDS = 99_999 * 7 * 86_400
-#: The Unix time of the first Monday after the epoch. Weekly periods are counted from it, so that they begin on Mondays.
+#: The Unix time of the first Monday after the epoch. Intervals that are written with weeks, such as 1w, are counted from it, so
+#: that they begin on Mondays.
 _MONDAY_SECONDS = 4 * 86_400
 
 

@@ -76,9 +76,9 @@ _NODE_TIMEOUT_SECONDS = 3.0
 class _Report(NamedTuple):
     """The data that `hraft status` prints."""
 
-    #: The status of each member.
+    #: The status of each member, or of each endpoint if no node has returned the list of members.
     nodes: list[dict[str, Any]]
-    #: The ids of the clusters that respond at the endpoints.
+    #: The ids of the clusters that respond at the endpoints. Empty if no node has returned the list of members.
     clusters: set[str]
     #: Whether a member has stopped serving clients because of a split brain.
     is_paused: bool = False

@@ -34,8 +34,8 @@ _COLUMNS: Final = ("KIND", "NAME", "PER SECOND", "MEAN", "LONGEST")
 def top(session: Session, seconds: int, count: int | None, rows_count: int) -> None:
     """Show which clients, requests and keys keep the nodes busy, and the slowest requests.
 
-    The duration of a request includes waiting for the disks and for other nodes. Watches are not counted. The command requires
-    the admin role.
+    The duration of a request includes waiting for the disks and for other nodes. Watches are not counted. If authentication is
+    on, the command requires the admin role.
     """
     session.silence_seconds += seconds
     session.run(lambda client: _watch(client, session, seconds, count, rows_count), run_in_reactor)

@@ -200,7 +200,7 @@ def change(session: Session, file: str | None, name: str, role: Role, written: A
     """Change the role of user NAME. The password and the tokens remain.
 
     --read and --write replace the key prefixes that the user may access. Without these options, a user who is limited to some
-    prefixes keeps that limit, unless the new role is admin.
+    prefixes keeps that limit, unless you pass --all-keys or the new role is admin.
     """
     rules = _checked_rules(name, role, written, read)
     if all_keys and rules is not None:

@@ -222,7 +222,7 @@ async def delete_in_parts(session: Session, client: Client, prefix: bytes) -> tu
 async def changes_of(session: Session, client: Client, puts: Sequence[Put]) -> list[tuple[str, Put]]:
     """Return the puts that `write_keys` would execute, each labelled "new" or "changed". Nothing is written.
 
-    Raises Forbidden if the user may not write all keys.
+    Raises Forbidden if the user lacks write permission for a key in `puts`.
     """
     await check_permissions(session, client, puts)
     changes: list[tuple[str, Put]] = []

@@ -1,7 +1,7 @@
 """Protects job checkpoints from an import, and reports the checkpoints that a command has skipped.
 
 A checkpoint is a key that records a job's progress, such as the last period of `hraft once`. If it is deleted or set back, the
-job runs twice.
+job may run twice.
 """
 
 from __future__ import annotations

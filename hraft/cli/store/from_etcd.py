@@ -32,7 +32,10 @@ from hraft.kv.table import KEY_OVERHEAD_BYTES
 
 
 def _check_limits(contents: Contents) -> None:
-    """Raise HraftError if a key or a lease exceeds the fixed limits of hraft. The message names the key or the lease."""
+    """Raise HraftError if the keys or leases exceed a fixed limit of hraft.
+
+    If a single key or lease is the cause, the message names it.
+    """
     try:
         check_sizes([Put(pair.key, pair.value) for pair in contents.pairs])
         if len(contents.ttls_seconds) > limits.LEASES_COUNT:

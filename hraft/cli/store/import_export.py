@@ -66,7 +66,8 @@ def import_keys(
     All keys and permissions are checked first, and only the keys that differ are written. Up to 128 changes with about 2 MiB in
     total are written atomically, as one revision. A larger import is not atomic, so programs can see it while it is incomplete.
     After an error, run the command again. The exit code is 2 if the file cannot be read, or if the keys fail the validation of
-    --model. The commands that undo the import are printed to stderr, except with --json.
+    --model. The commands that undo the import are printed to stderr, except with --json or if the import is too large for the
+    store's history.
 
     In JSON and TOML, `{"db": {"port": 5432}}` sets the key `db/port`. Values other than strings become JSON text. An entry whose
     name cannot be part of a key, such as `/shop/`, is stored as JSON in the key of its table (the object that contains it).
@@ -102,7 +103,8 @@ def import_keys(
     lease to a key that --prune would delete. The command then writes nothing, and checks the keys again. After five attempts, it
     exits with code 5. With --model, a large import may notice such a change only after writing. It then writes what is missing,
     or exits with code 4. An import is large if it leaves more than 127 keys with the prefix unchanged, or has too many changes
-    for one revision.
+    for one revision. Without --model, an import with too many changes for one revision is not checked again: it keeps a key that
+    has been given a lease, and makes its other changes.
     """
     # `cache` prints each distinct warning only once. A retried import would otherwise repeat its warnings.
     warn = cache(partial(_warn, session))

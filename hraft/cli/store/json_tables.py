@@ -40,8 +40,8 @@ class Table(NonString):
 def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, trial: _Trial) -> dict[bytes, bytes]:
     """Return the file's keys, with one JSON `Table` in place of each mapping whose entries would lose their types.
 
-    A mapping keeps its separate keys if `_tables` leaves it out, or if the model rejects its JSON. All keys include `prefix`.
-    `trial` validates a set of keys against the model.
+    A mapping keeps its separate keys if it is a nested model, if `_tables` leaves it out, or if the model rejects its JSON. All
+    keys include `prefix`. `trial` validates a set of keys against the model.
     """
     result = dict(values)
     nested = {key: value.path for key, value in values.items() if isinstance(value, Typed) and len(value.path) > 1}
@@ -100,7 +100,8 @@ def _replaced(values: Mapping[bytes, bytes], tables: Mapping[bytes, Table]) -> d
 def _tables(values: Mapping[bytes, bytes], paths: Mapping[bytes, _Path]) -> dict[bytes, Table]:
     """Build a JSON `Table` for each key in `paths`, which maps keys to table paths of equal length.
 
-    A table is left out if it is too large for one value, or if the file uses its key for something else.
+    A table is left out if it is too large for one value, if the file uses its key for something else, or if it is already part of
+    another key's JSON.
     """
     members: dict[_Path, dict[bytes, Typed]] = {path: {} for path in paths.values()}
     depth = max(map(len, members), default=0)
@@ -163,7 +164,10 @@ def _merged(stored: bytes, new: bytes) -> bytes:
 
 
 def replaced_keys_of(values: Mapping[bytes, bytes]) -> set[bytes]:
-    """Return the separate keys that the JSON tables in `values` replace. An import deletes them even without --prune."""
+    """Return the separate keys that the JSON tables in `values` replace.
+
+    An import deletes them even without --prune, unless they have a lease or are job checkpoints.
+    """
     return {key for value in values.values() if isinstance(value, Table) for key in value.replaced_keys}
 
 

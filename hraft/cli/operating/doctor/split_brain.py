@@ -33,7 +33,7 @@ class _Node:
 
 
 class _Cluster:
-    """The state of one cluster, combined from the responses of its nodes. An attribute is None if its value is unknown."""
+    """The state of one cluster, combined from the responses of its nodes. None means that a value is unknown."""
 
     def __init__(self, looks: Sequence[NodeReport]) -> None:
         looks = list(map(_with_node_name, looks))

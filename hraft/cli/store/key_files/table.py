@@ -35,10 +35,10 @@ def _is_converted(text: str) -> bool:
 
 
 def _guarded(text: str) -> str:
-    """Escape a cell so that spreadsheets keep it as text.
+    """Escape a cell so that spreadsheets keep it as text. An integer that matches `_INTEGER` needs no escaping.
 
-    A formula gets a leading apostrophe. Text that looks like a number, a date or a boolean gets a leading tab instead, because in
-    files exported by hraft 0.2, an apostrophe before a number is part of the value.
+    A formula gets a leading apostrophe. Other text that looks like a number, a date or a boolean gets a leading tab instead,
+    because in files exported by hraft 0.2, an apostrophe before a number is part of the value.
     """
     if _FORMULA.match(text) and not _INTEGER.fullmatch(text):
         return f"'{text}"

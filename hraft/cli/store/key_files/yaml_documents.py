@@ -3,7 +3,7 @@
 PyYAML is used only to parse the text into events, so no tag can create a Python object.
 
 YAML parsers disagree about unquoted scalars such as `no`, `010` and `22:22`. So a scalar keeps its text, and counts as a number
-or a boolean only if JSON would write it in the same way.
+or a boolean only if JSON would write it in the same way. Capitalized booleans, such as `True` and `FALSE`, also count.
 """
 
 from __future__ import annotations
