@@ -53,8 +53,8 @@ MEMBER_POLL_INTERVAL_SECONDS: Final = 5.0
 SELF_POLL_INTERVAL_SECONDS: Final = 60.0
 #: Another member's report about other clusters expires after this time, unless that member sends a new report.
 SHARED_LIFETIME_SECONDS: Final = 3.0
-#: How long a starting node waits for the other members to connect and to report that they are serving clients. During this time,
-#: the node does not shut down because of another cluster.
+#: How long a starting node waits for the other members, if there are any, to connect and to report that they are serving clients.
+#: While it waits, the node does not shut down because of another cluster.
 CONNECT_SECONDS: Final = 2.0
 #: How often a starting node asks the other members whether they are serving clients, during the first CONNECT_SECONDS.
 CONNECT_INTERVAL_SECONDS: Final = 0.05
@@ -129,8 +129,8 @@ class SplitBrainMonitor:
     def start(self, client: JoinClient | None, is_serving: bool) -> None:
         """Start monitoring, and poll the --join addresses through `client`, unless `client` is None.
 
-        Pass `is_serving=True` if the node has just created or found its cluster. The cluster then counts as serving clients
-        already.
+        Pass `is_serving=True` if the node has just created or found its cluster, or still has an empty log. The cluster then
+        counts as serving clients already.
         """
         self._is_running = True
         self._has_served = is_serving

@@ -108,7 +108,7 @@ def shrink(
     """Search for a smaller simulation that violates the same rule as `failure`, and return the smallest result found.
 
     Smaller means fewer kinds of faults, fewer nodes, fewer clients or less simulated time. The search is greedy, and runs at most
-    `worlds_count` simulations. Changing any parameter changes the whole course of a run, so each candidate is tried with several
+    `worlds_count` simulations. Changing a parameter can change the whole course of a run, so each candidate is tried with several
     seeds. `report` is called with each smaller failure that is found.
     """
     best, left = failure, worlds_count

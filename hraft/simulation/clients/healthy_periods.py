@@ -59,7 +59,7 @@ class HealthyPeriods:
         self._hosts = hosts
         #: The periods in which the cluster is usable for this client, and no busy or overloaded node delays its responses.
         self.plain = Spans()
-        #: The periods in which the cluster is usable and the store is not at its quota.
+        #: Like `plain`, but only while the store is not at its quota.
         self.with_room = Spans()
         #: The periods in which the cluster is usable, including times of overload in which responses take seconds.
         self.or_overloaded = Spans()

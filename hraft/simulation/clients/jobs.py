@@ -34,7 +34,8 @@ from hraft.simulation.machine.trace import Violation
 
 _READ_RULE = "a read returns a state that existed during the call"
 _MIRROR_RULE = "a mirror only shows states that existed, in their order"
-#: The client errors that injected faults can cause. An unexpected error fails the simulation run.
+#: Client errors that injected faults can cause. `tolerating` suppresses these, `LeaseLost`, and `Refused` with one of the
+#: `_EXPECTED_CODES`. Any other error that ends a job fails the simulation run.
 EXPECTED_ERRORS = (
     Unavailable,
     OutcomeUnknown,

@@ -55,7 +55,7 @@ def _contents(pairs: Iterable[KeyValue | None]) -> list[tuple[bytes, bytes]]:
 
 
 async def ranges(program: Program, random: Random) -> None:
-    """Read and watch ranges of keys. The reads use a randomly chosen consistency level, and also a past revision."""
+    """Read and watch ranges of keys. Some reads use a randomly chosen consistency level, and others a past revision."""
     client, history, truth = program.client, program.world.history, program.world.truth
     rule = "a range read matches the state at its revision"
     expect, level, key, position = _expecting(program, rule), random.choice(_LEVELS), COUNTERS + b"0", history.position

@@ -8,8 +8,10 @@ continue during a healthy period, because a client that is stuck would go unnoti
 - A call with a deadline above 4 s does not fail early with `Unavailable` if one healthy period covered the whole call.
 - As exceptions, a write without a session may always fail with `OutcomeUnknown`, and a request that is marked `is_slow` or a call
   that the client has abandoned may always fail.
-- A call needs at most 20 s of uninterrupted healthy time. So does writing the checkpoint of a finished `client.once` job.
-- A lease or lock is not lost if one healthy period covered two thirds of the preceding ttl.
+- A call needs at most 20 s of uninterrupted healthy time. So does writing the checkpoint of a finished `client.once` job, while
+  the store is not at its quota.
+- A lease or lock is not lost if one healthy period covered two thirds of the preceding ttl, unless a restore from an older backup
+  has undone writes since the lease was requested.
 - Watches and mirrors need at most 45 s of uninterrupted healthy time to catch up.
 - When a waiter's turn for a lock, a semaphore, an election or a job has come, the waiter needs at most 45 s of uninterrupted
   healthy time to acquire it. The limit is 2 s while no node, proxy or connection is unresponsive.

@@ -187,8 +187,8 @@ async def _run_job(program: Program, random: Random, period: int) -> None:
                     return
                 held = run._job.contender.lease
                 program.hold(held, began_at_seconds, name)
-                # The job's checkpoint must not exist while this client holds the lock. A checkpoint write that is still in flight
-                # cannot succeed now, because it carries the fencing token of an earlier holder.
+                # The job is about to run, so its checkpoint must not exist if this client still holds the lock. A checkpoint
+                # write that is still in flight cannot succeed now, because it carries the fencing token of an earlier holder.
                 if held.is_held and is_marked():
                     broken("a job that is marked does not run again")
                 await asyncio.sleep(random.uniform(0, 6))

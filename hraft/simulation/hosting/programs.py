@@ -20,8 +20,9 @@ T = TypeVar("T")
 #: restarted, and sends no packets to clients.
 PowerCuts: TypeAlias = Mapping[SimulatedNode, int]
 
-#: How many steps (event loop callbacks) a program may take per second of its time limit. Steps are limited because a busy loop
-#: hardly advances the simulated time, so the time limit alone would not stop it.
+#: How many steps (event loop callbacks) a program may take per second of its time limit. It may always take at least
+#: `_LEAST_STEPS_COUNT` steps. Steps are limited because a busy loop hardly advances the simulated time, so the time limit alone
+#: would not stop it.
 _STEPS_PER_SECOND = 200
 _LEAST_STEPS_COUNT = 120_000
 #: Each request counts as this many extra steps, because simulating the nodes' work for it takes real time.

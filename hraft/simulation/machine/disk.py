@@ -54,7 +54,8 @@ class _Inode:
     def after_crash(self, choose: Choose) -> bytearray:
         """Return the file's content after a crash.
 
-        Each sector written since the last fsync is either lost, or filled with zeros, or intact. `choose` decides which.
+        Each sector written since the last fsync is either lost, or intact, or, if it extends the file, filled with zeros.
+        `choose` decides which.
         """
         found = bytearray(self.synced)
         for offset, data in self.changes:

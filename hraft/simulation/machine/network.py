@@ -56,7 +56,8 @@ class Network:
     def __init__(self, clock: IReactorTime, random: Random, faults: Faults | None = None) -> None:
         self.clock = clock
         self.faults = faults or Faults()
-        #: A filter that is called with every message that is sent. If the filter returns False, the message is dropped.
+        #: A filter that is called with every message that is sent. If the filter returns False, the message is dropped. Requests
+        #: (`call`) and their responses bypass the filter.
         self.lets_pass: Callable[[Envelope | ChunkEnvelope], bool] = lambda envelope: True
         #: Set at the end of a simulation. While it is true, `cut_links`, `clog`, `delay` and `narrow` have no effect.
         self.is_reliable = False

@@ -14,8 +14,8 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-#: Timers fire this much later than requested, as they do in a real reactor. If they fired exactly on time, floating-point
-#: rounding could make a LoopingCall fire twice for one interval.
+#: A timer of a `Process` with a positive delay fires this much later than requested, as in a real reactor. If timers fired
+#: exactly on time, floating-point rounding could make a LoopingCall fire twice for one interval.
 _TIMER_LATENCY_SECONDS = 1e-6
 
 

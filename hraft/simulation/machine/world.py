@@ -88,7 +88,7 @@ class World(Platform):
         return joiner
 
     def heal(self) -> None:
-        """End all faults of links, disks and processes, and start the nodes that are down."""
+        """End the faults of links, disks and processes, and start the nodes that are down. `network.faults` stays in effect."""
         self.network.heal()
         for node in self.nodes.values():
             node.heal_disk()

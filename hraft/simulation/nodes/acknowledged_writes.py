@@ -1,6 +1,6 @@
 """Compares the responses to writes with what the cluster has committed.
 
-Every write has a unique encoding, so each committed command can be traced back to its write. These rules are checked:
+Every write has a unique encoding, so each committed command of a client can be traced back to its write. These rules are checked:
 
 - An acknowledged write is committed at the index that its response reports.
 - A rejected write is never committed.

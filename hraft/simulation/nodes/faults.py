@@ -479,7 +479,7 @@ def _can_lose_voter(world: CheckedWorld) -> bool:
 CHANGE_SECONDS = 15.0
 #: The probability that the leader is isolated after it was asked to remove a member.
 _ISOLATED_SHARE = 0.4
-#: The probability that all members get new addresses at once, if the members do not exchange their addresses.
+#: The probability that all running members get new addresses at once, if the members do not exchange their addresses.
 _ALL_MOVE_SHARE = 0.3
 #: The probability that members exchange their addresses with each other instead of getting new addresses.
 _EXCHANGE_SHARE = 0.4
@@ -503,7 +503,7 @@ def join(world: CheckedWorld, random: Random) -> None:
 def new_addresses(world: CheckedWorld, random: Random) -> None:
     """Crash some members and restart them at other addresses.
 
-    Either one member or all members get new addresses, or several members exchange their addresses.
+    Either one member or all running members get new addresses, or several members exchange their addresses.
     """
     members = [node for node in world.members() if node.is_up]
     if not members:

@@ -1,7 +1,7 @@
-"""The checks at the end of a simulation run, after all faults have ended.
+"""The checks at the end of a simulation run that tests the nodes, after the faults have ended.
 
 The cluster must recover: it must have one leader, acknowledge new writes, and have the same log and data on all members. No data
-may be lost. Availability is checked only here, because no cluster can guarantee it during faults.
+may be lost. Such a run checks availability only here, because no cluster can guarantee it during faults.
 """
 
 from __future__ import annotations
@@ -43,9 +43,10 @@ _WRITE_INTERVAL_SECONDS = 0.05
 
 
 def check_end(world: CheckedWorld, workload: Workload | None) -> None:
-    """Run all final checks, and raise `Violation` if one fails.
+    """Run the final checks, and raise `Violation` if one fails.
 
-    Call this after all faults have ended and the workload has stopped.
+    Call this after the faults have ended and the workload has stopped. If `workload` is None, only check that the members recover
+    with equal states and logs, and that their disks have lost nothing and damaged files are detected.
     """
     world.run_until(lambda: is_settled(world), SETTLE_SECONDS, "all members agree")
     if workload is not None:
@@ -250,8 +251,8 @@ def _check_disks(world: CheckedWorld) -> None:
     random = world.stream("damage")
     for node in world.nodes.values():
         if node.disk.has_failed and node.instance is not None and node.service.removal is not None:
-            # The disk failed in a background job of a node that was removed from the cluster. A removed node writes nothing more,
-            # so it is allowed to keep running after a disk failure.
+            # The disk belongs to a node that was removed from the cluster, and may have failed in a background job. A removed
+            # node writes nothing more, so it is allowed to keep running after a disk failure.
             continue
         if node.disk.has_failed:
             raise Violation("a node continued after a disk failure", node.describe())

@@ -225,7 +225,7 @@ class LeaseHolder:
         self._name = name
         self._random: Random = world.stream(f"holder/{name}")
         self._commands_count = 0
-        #: The number of the current step (request). Responses and timeouts of earlier steps are ignored.
+        #: The number of the current step (request). A response or a timeout of an earlier step starts no further step.
         self._step_number = 0
         self._is_stopped = False
         self._lease: int | None = None
