@@ -28,7 +28,8 @@ class AsyncioClient(Client):
     - `deadline_seconds` (default 30) limits a whole call, including its retries.
     - `timeout_seconds` (default 10) limits one attempt.
     - `credentials` are the `Credentials` of a user (default: from the environment variables).
-    - With `idempotent=False`, the client does not retry a write that may have reached a node, but raises OutcomeUnknown.
+    - With `idempotent=False`, the client does not retry a write that may have reached a node, but raises OutcomeUnknown. Changes
+      of the membership or the leader are still retried, because they are idempotent.
     """
 
     def __init__(

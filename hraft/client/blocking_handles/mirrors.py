@@ -33,7 +33,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: The first read of a mirror that has loaded in the background waits at most this long to catch up with the latest writes.
+#: The first read of a mirror that has loaded in the background catches up with the latest writes, and waits at most this long for
+#: a node to send them.
 _FIRST_SYNC_SECONDS = 1.0
 #: If no node has responded in time, the first read waits up to this much longer for the mirror to load its cache file.
 _CACHE_SECONDS = 3.0
@@ -49,10 +50,12 @@ _INHERITED_SECONDS = 0.25
 #: Replaces `_INHERITED_SECONDS` if the parent had no thread that updated the mirror, because the inherited content can then be
 #: very old.
 _OLD_CONTENT_SECONDS = 3.0
-#: A mirror without a background thread (under uWSGI) polls: a read reloads the keys if the last load is older than this.
+#: A mirror without a background thread (under uWSGI) polls: a read reloads the keys if the last load is older than this. A mirror
+#: with `on_change` is not reloaded.
 _POLL_INTERVAL_SECONDS = 1.0
 #: How long a read that polls waits for a node, and how long the mirror does not poll after a failure. Without these limits, an
-#: outage would delay most of the application's requests.
+#: outage would delay most of the application's requests. A read of a mirror that has no content yet can wait longer (see
+#: `_content_deadline`).
 _POLL_TIMEOUT_SECONDS, _POLL_RETRY_SECONDS = 1.0, 10.0
 
 
@@ -236,7 +239,7 @@ def _wait_for_content(synchronizer: Synchronizer, now: float, until: float) -> b
     The wait for a node ends at the time `until`. The wait for a cache file can last `_CACHE_SECONDS` longer.
 
     Return False if the application has closed the mirror before it had any content. In other cases without content, raise
-    Unavailable, Refused or Closed.
+    Unavailable, Refused, BadResponse or Closed.
     """
     run(synchronizer.attempted.wait(max(0.0, until - now)))
     if synchronizer.pairs is None and synchronizer.cache is not None:

@@ -29,8 +29,8 @@ IDLE_SECONDS = limits.IDLE_CONNECTION_TIMEOUT_SECONDS / 2
 #: The longest timeout that is passed to the operating system, which does not accept infinite timeouts. A longer wait is split
 #: into several waits.
 LONGEST_WAIT_SECONDS = 86_400.0
-#: A request with this header always opens a new connection. Watches use it: if a watch occupied the pool's idle connection, the
-#: next lease renewal would have to wait for a handshake.
+#: A request with this header opens a new connection, unless the application has supplied its own HTTP client. Watches use the
+#: header: if a watch occupied the pool's idle connection, the next lease renewal would have to wait for a handshake.
 OWN_CONNECTION = ("Connection", "close")
 
 

@@ -45,7 +45,8 @@ if TYPE_CHECKING:
 #: The pause before a mirror retries after an unexpected error, or after the cluster has refused its request. Only an operator can
 #: fix a refusal, so the pause is long.
 MIRROR_REFUSED_SECONDS = 10.0
-#: At startup, a mirror with a cache file waits at most this long for a node. Then it starts with the cached keys.
+#: At startup, a mirror with a cache file waits at most this long for a node. Then it starts with the cached keys, if they are
+#: usable.
 CACHE_START_SECONDS = 3.0
 #: How long a cache write waits for the lock that is held while the mirror's keys are updated. The timeout prevents a deadlock: a
 #: model's validator runs under that lock and may close its mirror, which writes the cache.
@@ -103,7 +104,8 @@ class Synchronizer:
         # The client only logs if `logging` has been imported. Import it, so that the application gets the warnings that explain
         # why the mirror's content is stale.
         import_module("logging")
-        #: The mirror's calls keep retrying while connections are refused, because an application may start before its cluster.
+        #: By default, the mirror's calls keep retrying while connections are refused, because an application may start before its
+        #: cluster.
         self.scope = client.scope.child(refused_seconds=inf)
         self._client = client.within(self.scope)
         self.caller = client.caller
@@ -130,7 +132,8 @@ class Synchronizer:
         #: Set when the first attempt to load the keys has ended: they came from a node or the cache file, the cluster refused the
         #: request, or the mirror was closed.
         self.attempted = self._driver.latch()
-        #: The latest `Refused` or `BadResponse` error of the mirror's requests, if any. A later success does not clear it.
+        #: The latest `Refused` or `BadResponse` error that kept the background task or a polling read from updating the mirror,
+        #: if any. A later success does not clear it.
         self.refusal: ClientError | None = None
         #: Protects the copy of the keys, which `sync` changes from another thread. While this lock is held, nothing is awaited
         #: and no signal handler runs.
@@ -200,9 +203,10 @@ class Synchronizer:
     def _show(self, state: State, events: list[Event], is_behind: bool) -> tuple[int, list[Event]]:
         """Present a new state to the application. Return a revision and its events to pass to `on_change`.
 
-        This hook is called for each new state. `events` are the differences from the previous state. `is_behind` is True if the
-        watch has already received a further message, so a subclass may postpone its work. The next change may modify
-        `state.pairs` in place.
+        This hook is called for each new state, except for the cached or inherited state that a mirror starts with. After the
+        first read from a node, it is called only if keys have changed. `events` are the differences from the previous state.
+        `is_behind` is True if the watch has already received a further message, so a subclass may postpone its work. The next
+        change may modify `state.pairs` in place.
         """
         return state.position.revision, events
 

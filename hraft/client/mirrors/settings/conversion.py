@@ -32,7 +32,7 @@ class Conversion:
        rejects as extra are removed.
     2. If validation fails, it retries with the values of undeclared keys as strings, and with the alternative reading of the keys
        that the errors point to.
-    3. If a validator may read extra values, it also tries them with guessed types, and keeps the better result.
+    3. If application code or an alias may read extra values, it also tries them with guessed types, and keeps the better result.
     4. If errors remain, it tests the undeclared keys one name at a time, to find the keys that cause the errors.
 
     `second_tries` and `verdicts` are used by these retries, and are explained in `Document`.

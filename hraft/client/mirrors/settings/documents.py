@@ -86,7 +86,7 @@ class ModelCache:
         """Return the default of a field, or MISSING if there is none.
 
         A factory that is just the field's own class, as in `db: Db = field(default_factory=Db)`, sets no values, and also gives
-        MISSING.
+        MISSING. So does a pydantic factory that needs the other fields.
         """
         identity = id(field.default), id(field.default_factory), id(field.annotation)
         if identity not in self._defaults:
@@ -172,8 +172,8 @@ class Document:
     `Conversion` may build the document several times, and adjusts it with two arguments.
 
     `second_tries` are the keys to read in an alternative way. On the first try, pydantic validators get durations, times and
-    extra values as strings, and a required nested model without keys is left out if a validator may fill it from undeclared keys.
-    On the second try, those strings are parsed, and the nested model is built from its defaults.
+    extra values as strings, and a required nested model without keys is left out if application code or an alias may fill it from
+    undeclared keys. On the second try, those strings are parsed, and the nested model is built from its defaults.
 
     `verdicts` maps an undeclared key either to AS_TEXT, which passes its value as a string, or to a warning, which leaves the key
     out of the document.
@@ -211,8 +211,8 @@ class Document:
         #: Maps each required nested model that was left out, because it has no keys, to its parent folder. A second try would
         #: build the model from its defaults.
         self.left_missing: dict[str, str] = {}
-        #: The extra values (pydantic's `extra="allow"`) that were passed as strings, and that a validator or an alias may read. A
-        #: second try would guess their types.
+        #: The extra values (pydantic's `extra="allow"`) that were passed as strings, and that application code or an alias may
+        #: read. A second try would guess their types.
         self.extras: set[str] = set()
         #: Keys that were read as strings, although they look like another type that their field allows.
         self.kept_as_text: set[str] = set()
@@ -395,7 +395,7 @@ class Document:
         """Add the entries of a mapping to `document`.
 
         If the values of the mapping can be models or mappings, the key `a/b` is the item `b` of the entry `a`. Otherwise, it is
-        an entry named `a/b`.
+        an entry named `a/b`. The code below has a few exceptions, for null values and for mappings of `Any`.
         """
         self.mappings[folder] = spelling
         groups: dict[str, dict[str, bytes]] = {}
@@ -554,11 +554,12 @@ class Document:
     ) -> set[str]:
         """Add the keys in `folder` that match no declared field to `document`. Return the names of the added entries.
 
-        Options of `BaseSettings`, and keys that the model is known to reject, are left out.
+        Options of `BaseSettings`, keys that the model is known to reject, and keys below a declared field that already has a
+        value are left out.
         """
         declared, starts = self._knowledge.names(model)
         # Extra values (`extra="allow"`) are passed as strings, unless the model fills a field from a key with a different name.
-        # An `AliasPath` is detected here. A validator that does so is detected by `Conversion`, which then retries.
+        # An `AliasPath` is detected here. Application code that does so is detected by `Conversion`, which then retries.
         has_string_extras = pydantic_config(model).get("extra") == "allow" and not has_alias_table
         groups: dict[str, dict[str, bytes]] = {}
         extra: dict[str, bytes] = {}

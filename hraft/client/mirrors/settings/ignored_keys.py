@@ -17,8 +17,8 @@ from hraft.client.mirrors.settings.undeclared_entries import UndeclaredEntry
 
 #: The minimum similarity (0 to 1) between a key name and a field name for a "did you mean" suggestion.
 _SUGGESTION_RATIO = 0.6
-#: The most ignored keys that get an explanation after one change of the keys. If there are more keys than this to report, they
-#: are combined into one log line.
+#: The most ignored keys that get an explanation after one change of the keys. If there are more keys than this to report, the
+#: keys with the same kind of warning are combined into one log line.
 _EXPLAINED_COUNT = 10
 #: The most keys that are listed by name in a combined log line.
 _LISTED_COUNT = 100
@@ -134,8 +134,8 @@ def unused_keys(document: Document, values: Values) -> set[str]:
 def is_reading_unknown(conversion: Conversion) -> bool:
     """Return whether it is impossible to tell which undeclared keys the model reads.
 
-    That is the case if a validator or an alias may read such keys, and validation has failed, so that there is no instance to
-    examine.
+    That is the case if application code or an alias may read such keys (see `may_rename`), and validation has failed, so that
+    there is no instance to examine.
     """
     return bool(conversion.wrong) and any(map(may_rename, conversion.document.models.values()))
 

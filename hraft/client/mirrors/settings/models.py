@@ -229,8 +229,8 @@ def alias_tables(model: Any) -> tuple[Field, ...]:
     For `wait: timedelta` with `AliasPath("db", "timeout")`, the result is a field `db`, whose annotation is a TypedDict with the
     field `timeout: timedelta`. So the key `db/timeout` is parsed by its declared type, as in a nested model.
 
-    A field is skipped if a validator gets its raw input, because the validator may accept types other than the annotation. The
-    keys of such a field are treated as undeclared (see `UndeclaredEntry`).
+    A field is skipped if application code, such as a validator, gets its raw input, because that code may accept types other than
+    the annotation. The keys of such a field are treated as undeclared (see `UndeclaredEntry`).
     """
     declared = {name for field in fields_of(model) for name in field.names}
     tables: dict[str, list[tuple[AliasPath, Any]]] = {}
@@ -288,8 +288,8 @@ def computed_names(model: Any) -> frozenset[str]:
 def may_rename(model: Any) -> bool:
     """Return whether a pydantic model may read names other than those of its declared fields.
 
-    That is possible if its schema contains an `AliasPath`, or application code that gets unvalidated input, such as a "before"
-    validator or a custom `__init__`.
+    That is possible if its schema contains an `AliasPath`, an alias of a dataclass field, or application code that gets
+    unvalidated input, such as a "before" validator or a custom `__init__`.
     """
     parts = [dict(model.__pydantic_core_schema__)] if is_pydantic(model) else []
     for part in parts:
@@ -363,7 +363,7 @@ def needs_own_document(model: Any) -> bool:
     """Return whether hraft must instantiate a dataclass or Struct itself, because msgspec would not do it correctly.
 
     That is the case if the model has `init=False` fields, for which msgspec requires a value. It is also the case if a field has
-    pydantic or `annotated_types` constraints, which msgspec ignores.
+    pydantic or `annotated_types` constraints, which msgspec ignores. Such constraints count only if pydantic has been imported.
     """
     if is_pydantic(model) or not is_model(model):
         return False
@@ -378,7 +378,7 @@ def _has_foreign_constraint(annotation: Any) -> bool:
 
 
 def convert(annotation: Any, document: object) -> Any:
-    """Convert a document to the type `annotation`. Exceptions from msgspec, pydantic and application validators propagate."""
+    """Convert a document to the type `annotation`. Exceptions from msgspec, pydantic and application code propagate."""
     if is_pydantic(annotation):
         return _validated(annotation, document)
     value = msgspec.convert(_with_instances(document), annotation, strict=False, str_keys=True, dec_hook=_construct)

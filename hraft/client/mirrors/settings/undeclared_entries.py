@@ -1,4 +1,4 @@
-"""Keys that match no declared field. They are still passed to the model, because a validator or an alias may read them."""
+"""Keys that match no declared field. They are still passed to the model, because its code or an alias may read them."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ _SCALAR = re.compile(r"true|false|null|-?[0-9][-+.0-9e]{0,30}")
 class UndeclaredEntry(NamedTuple):
     """An entry of a settings document that no annotation describes, made from one key or from a folder of keys.
 
-    The entry is passed to the model in case a validator or an alias reads it. `put` and `withdraw` add and remove the entry, so
-    that trial conversions can show whether the model reads it, ignores it or rejects it.
+    The entry is passed to the model in case a validator, a custom `__init__` or an alias reads it. `put` and `withdraw` add and
+    remove the entry, so that trial conversions can show whether the model reads it, ignores it or rejects it.
     """
 
     #: The model class that receives the entry.

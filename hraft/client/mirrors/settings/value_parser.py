@@ -56,7 +56,7 @@ class ValueParser:
         others = [kind for kind in self.kinds if kind is not NoneType and not choices_of(kind)]
         #: Whether an allowed type, such as `str` or `Path`, accepts a string without parsing.
         self._takes_text = any(not self._is_structured(kind) for kind in others)
-        #: Whether an allowed type accepts something other than a string, such as a number, a date or a list.
+        #: Whether an allowed type accepts something other than a string or None, such as a number, a date or a list.
         self._takes_others = self.is_any or any(self._is_structured(kind) for kind in self._scalars if kind is not NoneType)
         self.takes_plain_values = any(kind is not NoneType and kind not in self.containers for kind in self.kinds)
         self.is_only_text = self._takes_text and not self._takes_others
@@ -68,7 +68,7 @@ class ValueParser:
         """Parse the stored value of a key.
 
         JSON lists and objects are decoded, and the floats in them become `JsonFloat`. JSON is not decoded for `bytes`, `Any` or a
-        regular expression, or if the annotation allows `str` but no such list or object.
+        field that takes only a regular expression, or if the annotation allows `str` but no such list or object.
         """
         try:
             text = value.decode()
@@ -105,7 +105,8 @@ class ValueParser:
         """Convert a string to a boolean, time, datetime or timedelta, if the annotation expects one of these.
 
         This covers formats that msgspec, pydantic or both cannot parse, such as "on", "9:30" and "5m". Both libraries accept the
-        converted value. Any other string is returned unchanged.
+        converted value. Any other string is returned unchanged, and so is every string if the annotation also allows a type that
+        takes text, such as `str`.
         """
         if self._takes_text or text in self.choices:
             return text
