@@ -36,7 +36,8 @@ _BYTE_ORDER = (
 def to_bytes(given: str | bytes, what: str = "a key or value") -> bytes:
     """Encode a string as UTF-8, or return bytes unchanged. `what` names the argument in the error message.
 
-    Other types raise TypeError, and are not converted: `bytes(8080)` would be 8,080 NUL bytes.
+    A bytearray or memoryview is copied. Other types raise TypeError, and are not converted: `bytes(8080)` would be 8,080 NUL
+    bytes.
     """
     if isinstance(given, str):
         return given.encode()

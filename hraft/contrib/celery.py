@@ -181,7 +181,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
 
     def close(self) -> None:
         """Resign, so that the next beat continues at once."""
-        # Celery calls `close` twice: in its signal handler, and after the last tick. Skip the call if the signal has interrupted
+        # Celery calls `close` in its signal handler, and again after the last tick. Skip the call if the signal has interrupted
         # a tick or another `close`, because the client may be in the middle of a call.
         if not self._is_busy:
             with self._busy():

@@ -1,4 +1,4 @@
-"""`Election/Observe`: a gRPC stream that sends a client the current leader of an election, and each new leader."""
+"""`Election/Observe`: a gRPC stream that sends the current leader of an election, and changes of the leader or its value."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class ObserveStream(LongLivedStream):
             self._start(self._handled(b""))
 
     def begin(self, name: bytes) -> None:
-        """Start sending the current leader of the election `name`, and each new leader."""
+        """Start sending the current leader of the election `name`, and then changes of the leader or its value."""
         self._send(b"")
         server = self._server
         self._observation = Observation(

@@ -85,8 +85,8 @@ class WatchStream(LongLivedStream):
                 self._send(watch.view.message(canceled=True))
         elif request.progress_request is not None:
             await self._report_progress(message)
-        # Stop treating a stream without watches as logged in. When a user is removed, the access control ends streams only
-        # through their watches, so it would not end this stream.
+        # Stop treating a stream without watches as logged in (if authentication is on). When a user is removed, the access
+        # control ends streams only through their watches, so it would not end this stream.
         if not self._watches:
             self._stream.forget_user()
 
@@ -194,7 +194,7 @@ class _Watch:
             when_ended()
 
     def abort(self) -> None:
-        """End the watch because the permissions of its user have changed."""
+        """End the whole stream with all its watches, because the permissions of this watch's user have changed."""
         self._owner.interrupt(EtcdError(UNAVAILABLE, "etcdserver: the permissions of the user have changed; watch again"))
 
     # --- called by the hub -----------------------------------------------------------------------

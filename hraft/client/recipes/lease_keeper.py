@@ -122,7 +122,10 @@ class LeaseKeeper:
             self._is_renewing = True
 
     async def renew(self, calls: ScopedCalls | None = None) -> None:
-        """Renew the lease once. Raises LeaseLost if the lease has ended, and Unavailable if no node responds."""
+        """Renew the lease once. Raises LeaseLost if the lease has ended, and Unavailable if no node responds.
+
+        If the client is closed and `start_keepalive` was not called, the error is Closed.
+        """
         if self.scope.reason is not None:
             if not self._is_renewing:
                 self._client.scope.check()

@@ -5,7 +5,7 @@ lock recipe, and the first `limit` participants hold the lock. `kind` lets a loc
 with the same prefix are ignored.
 
 Locks also exclude etcd clients that use the same name. A participant waits until all older keys of etcd clients are gone (see
-`etcd_entries`), and an etcd client waits for every older key below `name/`.
+`etcd_entries`), provided that it may read them. An etcd client waits for every older key below `name/`.
 
 The cost normally does not depend on the length of the queue (see `_RECENT_ENTRIES_COUNT` for the exception). A participant
 watches only a few keys directly ahead of its own. It rereads only the key range that was in use when it joined, because no key
@@ -31,13 +31,13 @@ from hraft.lock_keys import LockHolder, read_holder
 #: The maximum number of keys that the transaction that joins a queue reads from the end of the queue.
 _JOIN_KEYS_COUNT = 200
 #: If a lock admits at most this many holders, the transaction that joins the queue also reads the end of the queue. With a higher
-#: limit, a separate read follows, because the cluster stores the result of each write in the client's session, and that result
-#: would be large.
+#: limit, the end is read separately if needed, because the cluster stores the result of each write in the client's session, and
+#: that result would be large.
 _NARROW_LIMIT = 4
 #: A client that joins a queue needs the last keys of the queue, but ranges cannot be read backwards. However, each key ends with
-#: its lease id, which is a log index. So the client reads the keys whose lease is at most this many log entries older than its
-#: own, multiplied by the lock's `limit`. In a busy queue, these include the last keys. If they do not, the client reads the whole
-#: queue.
+#: its lease id, which is a log index. So the client reads the keys whose lease is at most `_RECENT_ENTRIES_COUNT * limit` log
+#: entries older than its own, where `limit` is the number of holders that the lock admits. In a busy queue, these include the
+#: last keys. If they do not, the client reads the whole queue.
 _RECENT_ENTRIES_COUNT = 24
 #: The maximum number of keys that the transaction that joins a queue reads from the range where etcd clients put their lock keys.
 _JOIN_ETCD_KEYS_COUNT = 8

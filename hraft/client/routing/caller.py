@@ -199,9 +199,9 @@ class Caller:
                 self._has_checked_clusters = False
                 detail = f"{TWO_CLUSTERS}: {url} does not belong to that of the others; correct the endpoints"
                 raise Refused(detail, "two_clusters")
-            # If the client has already read from a related cluster (one that stems from the same data, by a restore), only record
-            # the cluster of each endpoint (`may_use`). Switching clusters (`is_in_cluster`) is left to an ordinary call, which
-            # first checks that the switch is safe.
+            # If the client has already read from a related cluster (one that stems from the same data, by a restore or a
+            # recovery), only record the cluster of each endpoint (`may_use`). Switching clusters (`is_in_cluster`) is left to an
+            # ordinary call, which first checks that the switch is safe.
             is_related = self.endpoints.cluster is not None and has_same_ids(self.endpoints.cluster, response.cluster)
             note_cluster = self.endpoints.may_use if is_related else self.endpoints.is_in_cluster
             for each in found:
@@ -499,8 +499,8 @@ class _Call:
         if request.method != "GET":
             # Retries of a write keep the target cluster of the previous attempt. If an unrelated cluster replaces the target
             # meanwhile, it must reject the write, because any lease ids and revisions in the request are not valid there.
-            # (`_judge` then retargets a write that has none.) `safe_cluster` changes the target of a retry only if a concurrent
-            # call has written to a cluster restored from the same data, where the ids remain valid.
+            # (`_judge` then retargets a write that has none.) `safe_cluster` replaces the target of a retry only if a concurrent
+            # call has written to a cluster that stems from the same data, where the ids remain valid.
             cluster = caller.own_writes.safe_cluster(request.cluster or caller.endpoints.cluster)
             if cluster != request.cluster:
                 request = self._request = replace(request, cluster=cluster)
@@ -814,7 +814,7 @@ class _Call:
             self._older_cluster_error = self._last_error = self._caller.last_error = self._older_clusters[clusters[0]]
 
     async def _pause(self, responses: list[Response], of_full_node: Response | None) -> None:
-        """Back off after an unsuccessful pass over the nodes. Raises Unavailable or OutcomeUnknown if the call must fail.
+        """Back off after an unsuccessful pass over the nodes. If the call must fail, raise its final error.
 
         `responses` are the responses of that pass. `of_full_node` is the response of a node that is at its connection or watch
         limit, if there was one.
@@ -829,8 +829,8 @@ class _Call:
         elif responses:
             if any(response.status != 429 for response in responses):
                 self._reconnect(now)
-            # Ignore Retry-After if the response names a cluster, and so comes from a cluster member. A member asks for a pause of
-            # one second, but an election takes less than that.
+            # Ignore Retry-After if the response names a cluster, and so comes from a cluster member. A member without a leader
+            # asks for a pause of one second, but an election takes less than that.
             asked_seconds = min(0.0 if each.cluster else each.retry_after_seconds(wall_seconds) for each in responses)
             # Cap the Retry-After pause. It must leave time for another attempt, and a watch, which may have no deadline, must not
             # sleep for hours.

@@ -41,7 +41,7 @@ class ClusterLoss:
     async def is_lost(self, other_url: str, deadline: float, scope: Scope) -> bool:
         """Return whether the client's cluster is known to be gone. Start a check if needed, and wait for it until `deadline`.
 
-        `other_url` is the node that has responded from a different cluster. The check skips that node.
+        `other_url` is the node that has responded from the related cluster. The check skips that node.
         """
         driver, endpoints, cluster = scope.driver, self._endpoints, self._endpoints.cluster
         urls = [url for url in dict.fromkeys((*endpoints.in_order(), *endpoints.members)) if url != other_url]

@@ -1,7 +1,7 @@
 """Decides whether lease ids, session ids and revisions from one cluster are valid in another.
 
-Every new cluster numbers its leases, sessions and revisions from the start. So each write names its target cluster, and the nodes
-of any other cluster reject the write.
+Every new cluster numbers its leases, sessions and revisions from the start. So a write names its target cluster, if the client
+has learned the cluster's id, and the nodes of any other cluster reject the write.
 """
 
 from __future__ import annotations

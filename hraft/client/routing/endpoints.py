@@ -24,6 +24,7 @@ from hraft.errors import BadAddress
 from hraft.net.addresses import check_no_user
 
 #: A client with a single endpoint reads the cluster's member list after its first call, and then at most once per this interval.
+#: It does not read the list if the endpoint's URL has a path.
 CLIENT_MEMBERS_INTERVAL_SECONDS = 60.0
 #: The timeout for reading the member list, and for checking that a member belongs to the cluster. It is also the minimum interval
 #: between two checks of the same member.
@@ -253,7 +254,7 @@ class EndpointList:
     def member_checked(self, url: str, cluster: str | None) -> bool:
         """Record the result of checking a member, and return whether the member belongs to this client's cluster.
 
-        `cluster` is the cluster id that the member has reported, or None if it did not respond.
+        `cluster` is the cluster id that the member has reported, or None if it did not respond or reported no id.
         """
         if cluster != self.cluster or url not in self.members:
             self._checked.discard(url)

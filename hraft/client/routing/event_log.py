@@ -29,8 +29,9 @@ class EventLog:
     def write(self, level: str, text: str, *values: object) -> None:
         """Log a message without rate limiting. `level` is the name of a logger method, such as "warning".
 
-        Nothing is logged unless the application has imported `logging`, which saves short scripts the cost of the import. If
-        `logging` is imported but not configured, as in a new FastAPI service, Python prints warnings to stderr.
+        Nothing is logged unless `logging` has been imported. This module does not import it, because short scripts should not pay
+        for the import. If `logging` is imported but not configured, as in a new FastAPI service, Python prints warnings to
+        stderr.
         """
         logging = sys.modules.get("logging")
         if logging is not None and self.is_enabled:

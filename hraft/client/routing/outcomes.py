@@ -1,9 +1,9 @@
 """Classifies responses: was a write executed, not executed, or is its outcome unknown? This module does no I/O.
 
-The outcome of an attempt is unknown if no response arrives, or if the error response (the problem document) reports it as
-unknown. Such a write is retried only if a retry is harmless. **After an unknown outcome, only a response that has passed through
-the client's session is conclusive**, because the session deduplicates the attempts. Any other rejection applies only to the
-retry, and the earlier attempt may still have been executed.
+The outcome of an attempt is unknown if no response arrives, or after a 408 or 5xx response whose body (the problem document) does
+not report the write as not done. Such a write is retried only if a retry is harmless. **After an unknown outcome, only a response
+that has passed through the client's session is conclusive**, because the session deduplicates the attempts. Any other rejection
+applies only to the retry, and the earlier attempt may still have been executed.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ class Verdict(Enum):
     UNKNOWN = auto()
 
 
-#: The error codes that result from applying a write to the store. The cluster records such an error in the client's session, and
-#: returns it again for each retry of the write.
+#: The error codes that result from applying a write of keys or leases to the store. The cluster records such an error in the
+#: client's session, and returns it again for each retry of the write.
 _RESULTS_OF_THE_STORE = frozenset(
     {"condition_failed", "key_not_found", "lease_not_found", "not_a_number"}
     | {"result_too_large", "too_many_keys", "too_many_leases"}

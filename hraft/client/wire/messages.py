@@ -18,7 +18,7 @@ IDEMPOTENCY_KEY = "Idempotency-Key"
 
 
 class Request(Struct, frozen=True):
-    """An HTTP request. `path` and `query` are percent-encoded. `is_write` means that the request changes the cluster's state."""
+    """An HTTP request. `path` and `query` are percent-encoded. `is_write` means that the request changes replicated state."""
 
     method: str
     path: str
@@ -61,7 +61,7 @@ class Response(Struct, frozen=True):
 
     @property
     def cluster(self) -> str | None:
-        """The fingerprint of the responding node's cluster. None if the node's hraft version does not send it."""
+        """The id of the responding node's cluster. None if the header is missing, as from a proxy or an early release."""
         return self.headers.get("x-hraft-cluster")
 
     def retry_after_seconds(self, wall_seconds: float) -> float:
