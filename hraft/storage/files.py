@@ -1,7 +1,7 @@
 """File system access for storage: an interface, its implementation with `os`, and durable writes.
 
-All storage code uses `FileSystem`, so that tests and the simulator can inject lost writes, torn writes and errors. Methods of
-`File` and `FileSystem` raise OSError.
+`Storage` accesses the disk through `FileSystem`, so that tests and the simulator can inject lost writes, torn writes and errors.
+Methods of `File` and `FileSystem` raise OSError.
 """
 
 from __future__ import annotations
@@ -299,8 +299,8 @@ def sync(file: File) -> None:
 def sync_directory(file_system: FileSystem, path: str) -> None:
     """Sync a directory, so that the creation, renaming and removal of its files are durable.
 
-    Raises StorageFailed for a failed sync, as `sync` does. If the process is out of file descriptors, this blocks until one is
-    free.
+    Raises StorageFailed for a failed sync, as `sync` does. If the process or the system is out of file descriptors, this blocks
+    until one is free.
     """
     wait_for_descriptor(lambda: _sync_directory(file_system, path))
 
@@ -371,7 +371,7 @@ def is_out_of_descriptors(error: OSError) -> bool:
 
 
 def wait_for_descriptor(function: Callable[[], T]) -> T:
-    """Call `function`, which opens a file, and keep retrying for as long as the process is out of file descriptors.
+    """Call `function`, which opens a file, and keep retrying while the process or the system is out of file descriptors.
 
     Use this in the middle of an operation with several steps, which the caller could not retry as a whole. To the rest of the
     node, the wait looks like a slow disk. This function blocks, so do not call it in the reactor thread of a running node.
@@ -391,7 +391,7 @@ def wait_for_descriptor(function: Callable[[], T]) -> T:
 
 @contextmanager
 def unless_out_of_descriptors() -> Iterator[None]:
-    """Silently skip the rest of the `with` block if the process runs out of file descriptors.
+    """Silently skip the rest of the `with` block if the process or the system runs out of file descriptors.
 
     Use this for optional work, such as a periodic check.
     """
@@ -425,10 +425,10 @@ def data_loss_advice(directory: str) -> str:
 
 
 class FailStop:
-    """A context manager that wraps all disk access of one `Storage`, and stops using the disk after its first failure.
+    """A context manager around the disk access of a `Storage` or `DataDirectory`, which stops using a disk that has failed.
 
     It converts OSError to StorageFull or StorageFailed. After the first StorageFailed, every further use raises StorageFailed,
-    because the data on disk is unknown. All threads share one instance.
+    because the data on disk is unknown. All threads that use the same `Storage` share one instance.
     """
 
     def __init__(self, directory: str, last_index: Callable[[], int] = lambda: 0) -> None:

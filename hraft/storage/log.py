@@ -211,8 +211,9 @@ def read_log(file_system: FileSystem, directory: str, keep_index: int, covered_i
     Entries below `keep_index` are verified but not returned. `covered_index` is the index of the newest valid snapshot, or 0 if
     there is none.
 
-    A damaged segment is skipped if none of its entries is needed: each must be covered by the snapshot or replaced by a later
-    segment. Other damage raises LogCorrupted, or its subclass LogDamaged if the location of the damage is known.
+    An incomplete last batch is reported in the result's `torn`. A damaged segment is skipped if none of its entries is needed:
+    each must be covered by the snapshot or replaced by a later segment. Other damage raises LogCorrupted, or its subclass
+    LogDamaged if the location of the damage is known.
     """
     names = [name for name in names_in(file_system, directory) if name.endswith(".jsonl")]
     for name in names:

@@ -74,7 +74,10 @@ class LoggingExecutor(Executor):
         return [*self._writes.values(), *puts]
 
     def plan_of(self, request: Request) -> Plan[Any]:
-        """Wrap the handler: record the user, and return a plan that runs the handler's plan through this executor."""
+        """Wrap the handler: record the user, and return a plan that runs the handler's plan through this executor.
+
+        A plan that only reads local data is returned unchanged, because it has no writes to record.
+        """
         self.user, plan = request.user, self._handler(request)
         return plan if is_local(plan) else Call(lambda _: self.execute(plan), tuple(uses(plan)))
 

@@ -203,7 +203,10 @@ AGE: Final = b"X-Hraft-Age-Ms"
 
 
 def age_ms(node: NodeService) -> int | None:
-    """Return an upper bound on the age of the node's data in milliseconds, or None if it never had contact with a leader."""
+    """Return how old the node's data may be in milliseconds, rounded up, or None if it has not been up to date since startup.
+
+    On a follower, the real age may be higher by up to an election timeout.
+    """
     age_seconds = node.age_seconds()
     return None if age_seconds is None else int(age_seconds * 1000) + 1
 

@@ -71,7 +71,8 @@ def node_api(
     - `join_answers` maps each address in --join to its last response. The dashboard shows these responses.
     - `claim` returns the description of this node's cluster. Nodes that list this node in their --join poll that description to
       detect a split brain.
-    - `observers` are called for each request. The list may be modified at any time.
+    - `observers` are called for each answered request, with the exceptions that `Observer` lists. The list may be modified at any
+      time.
     - `extensions` returns further objects that define routes for the store, such as the etcd API. It receives the hub that
       manages all watches.
     - `http2` returns the application that serves HTTP/2 requests, or None.

@@ -67,7 +67,7 @@ def _compare_and_set(random: Random, key: bytes, value: bytes, expected: Record 
 class Workload(Observer):
     """All clients of a simulation run: several that read and write, one that watches, and one that holds leases.
 
-    No other client may write to the cluster, because each committed command must be traced back to a recorded write.
+    No other client may write to the cluster, because each committed client command must be traced back to a recorded write.
     """
 
     def __init__(self, world: CheckedWorld) -> None:

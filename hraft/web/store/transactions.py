@@ -149,7 +149,7 @@ class _RangeBody(msgspec.Struct, forbid_unknown_fields=True):
     end_base64: Base64 = UNSET
 
     def range(self) -> tuple[bytes, bytes | None]:
-        """Return the start and the exclusive end of the selected key range. The end is None for a single key."""
+        """Return the start and the exclusive end of the range. The end is None for a single key, and empty if unbounded."""
         key, prefix = optional(self.key, self.key_base64), optional(self.prefix, self.prefix_base64)
         start, end = optional(self.start, self.start_base64), optional(self.end, self.end_base64)
         for bound in (prefix, start, end):

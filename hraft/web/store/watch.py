@@ -58,7 +58,7 @@ def watch_request(request: Request) -> WatchRequest:
 
 
 def _range(query: Query) -> tuple[bytes, bytes | None]:
-    """Return the start and end of the key range to watch, by default all keys. The end is None for a single key."""
+    """Return the start and end of the range to watch, by default all keys. The end is None for one key, empty if unbounded."""
     key = KEY.of(query)
     if key is None:
         return range_of(query, may_be_all=True)

@@ -176,8 +176,8 @@ class StreamFormat(Enum):
 class WatchFilter:
     """Selects the changes that a watcher receives, and encodes the messages for the watcher.
 
-    The filter matches the keys in `[start, end)`, or only the key `start` if `end` is None. If `wants_previous` is true, each
-    event includes the key's previous record.
+    The filter matches the keys in `[start, end)`, or only the key `start` if `end` is None. An empty `end` means that the range
+    has no upper bound. If `wants_previous` is true, each event includes the key's previous record.
     """
 
     start: bytes
@@ -349,7 +349,8 @@ class _Group:
 class _Range:
     """The groups that watch the same key range.
 
-    There can be many such groups: each gRPC watch is a group of its own, because its messages contain its watch id.
+    There can be many such groups: gRPC watches with different watch ids are in different groups, because their messages contain
+    the id.
     """
 
     def __init__(self) -> None:
