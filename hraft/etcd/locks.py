@@ -161,7 +161,7 @@ def before_observing(service: EtcdService, message: LeaderRequest) -> Plan[int]:
 
 
 class Observation:
-    """Sends the current leader of an election, and each new leader, to one stream.
+    """Sends the current leader of an election, and each change of the leader or its value, to one stream.
 
     This class stands in for the watch hub: the stream calls `is_full`, `has_room` and `remove` here, as a watch stream would call
     them on `Hub`.

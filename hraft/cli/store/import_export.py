@@ -95,9 +95,9 @@ def import_keys(
     get` that `--limit` has truncated.
 
     Job checkpoints are neither pruned nor set back to an earlier value, and a warning names the checkpoints that were skipped.
-    Three kinds of keys count as checkpoints: `JOB/once` keys that hold a period of `hraft once`, keys that record the last run of
-    a Celery beat task, and counters under `LIMITS:`, for rate limits whose window is too long for a ttl. If such a key is really
-    a setting, change it with `put` or `del`.
+    Three kinds of keys count as checkpoints: `JOB/once` keys, in which `hraft once` stores the last completed period, keys that
+    record the last run of a Celery beat task, and counters under `LIMITS:`, for rate limits whose window is too long for a ttl.
+    If such a key is really a setting, change it with `put` or `del`.
 
     Another client can interfere with an import: it can change keys with the prefix after --model has validated them, or attach a
     lease to a key that --prune would delete. The command then writes nothing, and checks the keys again. After five attempts, it
