@@ -8,7 +8,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Sequence
 from datetime import timedelta
@@ -105,6 +104,8 @@ class Comparison(Struct, frozen=True):
 @cache
 def _warn_of_byte_order() -> None:
     """Log a warning, once per process. A Python warning would break a right program that runs with `-W error`."""
+    import logging  # Imported late, so that short scripts do not pay for it.
+
     logging.getLogger("hraft").warning("%s. This does not matter if all the numbers have the same length", _BYTE_ORDER)
 
 
