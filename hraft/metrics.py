@@ -54,7 +54,7 @@ class DiskCounters:
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self.seconds = seconds
-        #: Durations of successful fsync calls.
+        #: Durations of successful `fdatasync` calls.
         self.syncs = Histogram()
         self.written_bytes = 0
         #: Failed writes and syncs, including those that failed because the disk was full.

@@ -246,7 +246,7 @@ class LogFile(io.TextIOBase):
         if self._path is None or not stat.S_ISREG(os.fstat(self._descriptor).st_mode):
             return
         try:
-            # If a new file is created, give it the permissions of the old one.
+            # If a new file is created, request the permissions of the old one, so that the log stays as private as before.
             mode = stat.S_IMODE(os.fstat(self._descriptor).st_mode)
             opened = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | O_BINARY, mode)
         except OSError as error:

@@ -244,7 +244,7 @@ def _without_store(contents: Contents) -> State:
 
 
 def _has_identity(path: str) -> bool:
-    """Return False if the directory has data but its node.json is missing or damaged, and True otherwise."""
+    """Return False if node.json is damaged, or if it is missing although the directory has data. Otherwise, return True."""
     try:
         return read_identity(ReadOnlyFileSystem(), path) is not None or not has_data(path)
     except LogCorrupted:

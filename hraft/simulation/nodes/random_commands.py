@@ -195,7 +195,7 @@ class RandomCommands:
         return self._any_transaction(depth - 1)
 
     def _put(self) -> Put:
-        """Return a `Put` whose fields are chosen independently of each other.
+        """Return a `Put` whose fields are chosen independently of each other, except that `owner` needs `ttl_seconds`.
 
         The HTTP API rejects some of these combinations, but an application can submit them directly to a node.
         """

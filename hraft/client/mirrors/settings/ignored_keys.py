@@ -17,8 +17,8 @@ from hraft.client.mirrors.settings.undeclared_entries import UndeclaredEntry
 
 #: The minimum similarity (0 to 1) between a key name and a field name for a "did you mean" suggestion.
 _SUGGESTION_RATIO = 0.6
-#: The most ignored keys that get an explanation after one change of the keys. If there are more keys than this to report, the
-#: keys with the same kind of warning are combined into one log line.
+#: The most ignored keys that get an explanation after one change of the keys. If more keys than this are unread, they all share
+#: one log line. If more keys than this have another warning, the keys with the same warning share one line.
 _EXPLAINED_COUNT = 10
 #: The most keys that are listed by name in a combined log line.
 _LISTED_COUNT = 100

@@ -106,7 +106,8 @@ def _of_pydantic(error: Mapping[str, Any], document: object, path: tuple[str, ..
     for number, part in enumerate(error["loc"], 1):
         if number == 1 and isinstance(document, dict) and part not in document:  # A `BaseSettings` ignores the case of names.
             part = next((name for name in document if not is_missing and name.lower() == str(part).lower()), part)
-        # Keep only the parts of `loc` that are names in the document. pydantic also puts union tags and member names there.
+        # Skip the union tags and union member names that pydantic puts into `loc`. Keep the names that are in the document, the
+        # name of a missing field, and a top-level name whose value is from the environment.
         if isinstance(document, dict) and (part in document or (is_missing and number == len(error["loc"]))):
             path, document = (*path, str(part)), document.get(part)
         elif number == 1 and isinstance(document, dict) and not path:  # The value is from the environment.
