@@ -10,6 +10,7 @@ from unittest.mock import patch
 
 from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 
+from hraft.etcd import grpc_keep_alive
 from hraft.node import retries
 from tests.support.stalls.node import Node
 from tests.support.stalls.reactor import STEP_SECONDS, Work, busiest
@@ -52,7 +53,9 @@ class Row:
         with (
             # The work of observers that other tests have left would count, too.
             patch.object(globalLogPublisher, "_observers", [observe]),
-            # This limit within a limit shrinks like the input.
+            # These limits within a limit shrink like the input. Otherwise the longest turn would depend on whether one full
+            # window of renewals happens to be answered in the same turn in which the next window is read.
+            patch.object(grpc_keep_alive, "RENEWALS_COUNT", math.ceil(grpc_keep_alive.RENEWALS_COUNT / slowdown)),
             patch.object(retries, "WAITING_REQUESTS_COUNT", math.ceil(retries.WAITING_REQUESTS_COUNT / slowdown)),
         ):
             node = Node(slowdown, self.counts_copies, self.has_users)
