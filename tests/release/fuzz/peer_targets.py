@@ -33,6 +33,8 @@ from hraft.peers.interface import (
     QuestionAnswer,
     ReadIndex,
     Receivers,
+    ServingState,
+    ShareSightings,
     ShareView,
     StateHash,
 )
@@ -141,6 +143,8 @@ class _Node:
             return succeed(StateHash("done", "1", "ab"))
         if isinstance(request, ShareView):
             return succeed(ClusterView(b"{}"))
+        if isinstance(request, ShareSightings):
+            return succeed(ServingState(True))
         return succeed(ReadIndex(9) if isinstance(request, ForwardReadIndex) else JoinOutcome("voter"))
 
 
