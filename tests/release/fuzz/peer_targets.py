@@ -118,18 +118,23 @@ class _Node:
 
     def __init__(self) -> None:
         self.heard: list[Any] = []
+        self._peer_id = "n2"
         self.receivers = Receivers(messages=self._take_all, chunk=self._take, request=self._ask)
+
+    def admit(self, identity: PeerIdentity, is_passive: bool) -> None:
+        """Accept any hello. A damaged hello can still be valid, and then names another node."""
+        self._peer_id = identity.node_id
 
     def _take_all(self, envelopes: Any) -> None:
         for envelope in envelopes:
             self._take(envelope)
 
     def _take(self, envelope: Any) -> None:
-        same(("n2", "n1"), (envelope.sender, envelope.to), "who sent a message to whom")
+        same((self._peer_id, "n1"), (envelope.sender, envelope.to), "who sent a message to whom")
         self.heard.append(envelope)
 
     def _ask(self, sender: str, request: Any) -> Deferred[Any]:
-        same("n2", sender, "who asked")
+        same(self._peer_id, sender, "who asked")
         self.heard.append(request)
         if len(self.heard) % 3 == 0:
             return fail(NotLeader("n3"))
@@ -169,7 +174,7 @@ def _accepted(data: bytes) -> None:
     """Send the input directly, and after a hello, at once and in small pieces."""
     for before, step in ((b"", len(data)), (HELLO, len(data)), (HELLO, 11)):
         clock, node, wire = Clock(), _Node(), _Wire()
-        factory = AcceptedConnections(clock, ME, lambda connection: None, lambda identity, is_passive: None)
+        factory = AcceptedConnections(clock, ME, lambda connection: None, node.admit)
         factory.start(node.receivers)
         with no_defects():
             connection: Any = factory.buildProtocol(None)
