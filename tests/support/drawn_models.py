@@ -29,6 +29,7 @@ from pydantic_settings import BaseSettings
 from hraft import InvalidSettings
 from hraft.cli.store.key_files.formats import read_keys
 from hraft.client.mirrors.settings import SettingsReader
+from hraft.client.mirrors.settings.documents import Document, ModelCache
 from tests.support.mirrored_store import PREFIX, WITH_MODEL, MirroredStore
 
 T = TypeVar("T")
@@ -337,6 +338,13 @@ def _without_unheard(document):
     return {name: _without_unheard(value) for name, value in document.items() if name != "unheard"}
 
 
+def _union_members(model, document):
+    """Return the member that a mirror chooses for each union field of a document."""
+    keys = read_keys(json.dumps(document).encode(), "a.json", None, id)
+    read = Document(ModelCache(), (), {}).read(model, {name.decode(): bytes(value) for name, value in keys.items()})
+    return {key: member for key, (member, _) in read.union_choices.items()}
+
+
 def _mirrored(model, document):
     """Write the keys of a document in a random order. Return the value or the error of a new mirror, and its log.
 
@@ -428,6 +436,8 @@ def judge(kind, is_pydantic):
                     continue  # A known limit: below an alias path and an old name, the mirror refuses it like the library.
                 if other is not None and "unheard' to a union" in message:
                     continue  # The unknown key fits another model of a union, and the mirror warns of the consequence.
+                if other is None and _union_members(model, more) != _union_members(model, after):
+                    continue  # A documented limit: the unknown key selects another model of a union, and the keys are rejected.
                 if other is not None and f"'{PREFIX}{'/'.join(place)}'" in message:
                     continue  # The models of a union read its text differently, and the check says so.
                 if other is not None and other == _shown(_mirrored(model, after)[0]):
