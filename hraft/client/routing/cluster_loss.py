@@ -6,7 +6,8 @@ is gone, because an election causes the same errors as a lost majority. So the c
 a majority.
 
 The check runs in the background, and always gives each node its full timeout. So a call with a short deadline cannot mistake a
-slow node for a lost node, and a later call can use the result.
+slow node for a lost node, and a later call can use the result. All nodes are asked at once, because none of them may be reachable
+from behind a load balancer, and their timeouts would then add up to more than the deadline of a call.
 """
 
 from __future__ import annotations
@@ -51,20 +52,26 @@ class ClusterLoss:
         with suppress(NoThread):
             if ended is None or ended.is_set() or driver.seconds() > self._running_until:
                 ended = driver.latch()
-                driver.start(partial(self._check, cluster, urls, ended))
-                self._ended, self._running_until = ended, driver.seconds() + len(urls) * CLIENT_MEMBER_CHECK_SECONDS
+                possibly_alive = set(urls)
+                for url in urls:
+                    driver.start(partial(self._check_node, cluster, url, possibly_alive, ended))
+                self._ended, self._running_until = ended, driver.seconds() + CLIENT_MEMBER_CHECK_SECONDS
             await scope.pause(min(deadline, self._running_until + CLIENT_MEMBER_CHECK_SECONDS) - driver.seconds(), ended)
         return self.lost_cluster == cluster
 
-    async def _check(self, cluster: str | None, urls: list[str], ended: Latch) -> None:
-        try:
-            for url in urls:
-                with suppress(NoResponse, BadResponse):
-                    if _has_majority(await self._discover(url), cluster):
-                        return
+    async def _check_node(self, cluster: str | None, url: str, possibly_alive: set[str], ended: Latch) -> None:
+        """Ask one node. `possibly_alive` is shared by all requests of one check, and the cluster is gone when it becomes empty.
+
+        A node that reports a majority stays in the set, and ends the check at once.
+        """
+        with suppress(NoResponse, BadResponse):
+            if _has_majority(await self._discover(url), cluster):
+                ended.set()
+                return
+        possibly_alive.discard(url)
+        if not possibly_alive:
             if self._scope.reason is None:
                 self.lost_cluster = cluster
-        finally:
             ended.set()
 
 

@@ -428,6 +428,29 @@ def test_a_client_with_a_short_deadline_moves_although_the_lost_machines_do_not_
     assert RECOVERED == network.name_for(client)
 
 
+def test_unresponsive_nodes_share_one_timeout(network):
+    network.place(OLD, OLD, OLD)
+    client = writer(network, deadline_seconds=1.5)
+    network.place(RECOVERED, None, None)
+    delay_discovery(network, None)
+    assert RECOVERED == network.name_for(client)
+
+
+def test_the_check_waits_for_a_slow_node_although_another_node_is_down(network):
+    network.place(OLD, OLD, OLD)
+    client = writer(network)
+    network.place(RESTORED, OLD, None)
+    network.override(1, 503, "no_leader")
+    request = network.request
+
+    def delay_own_node(method, uri, *arguments):
+        is_slow = uri.endswith(b"/v1/discovery") and b"node1" in uri
+        return deferLater(network.clock, 0.6 if is_slow else 0, request, method, uri, *arguments)
+
+    network.request = delay_own_node
+    assert isinstance(network.run(client.get("name"), CLIENT_DEADLINE_SECONDS + 1), Unavailable)
+
+
 def test_a_cluster_that_serves_again_is_checked_again(network):
     client = writer(network)
     network.place(None, OLD, None)
