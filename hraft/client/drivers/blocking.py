@@ -28,7 +28,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from math import inf
 from time import sleep
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar, cast
 from weakref import ref
 
 from hraft.client.drivers.descriptors import CheckedReader, adopt, check_all, is_own, is_readable
@@ -564,7 +564,9 @@ class _Response(http.client.HTTPResponse):
 class _LongLivedResponse(_Response):
     def __init__(self, sock: socket.socket, *arguments: Any, **options: Any) -> None:
         super().__init__(sock, *arguments, **options)
-        self.fp = io.BufferedReader(CheckedReader(self.fp.detach(), sock))
+        # If a signal handler raises between these two statements, the finalizer must not find a detached reader in `fp`.
+        reader, self.fp = self.fp, cast(Any, None)
+        self.fp = io.BufferedReader(CheckedReader(reader.detach(), sock))
 
 
 class _ResponseStream:

@@ -73,6 +73,9 @@ class CheckedReader(io.RawIOBase):
     The check is needed because the application may close the descriptor during any wait for data.
     """
 
+    #: Still None if a signal handler has interrupted `__init__`. The finalizer then calls `close` anyway.
+    _reader: Any = None
+
     def __init__(self, reader: Any, opened: socket.socket) -> None:
         self._reader = reader
         self._socket = opened
@@ -95,7 +98,8 @@ class CheckedReader(io.RawIOBase):
         raise ConnectionAbortedError(errno.EBADF, "the program has closed the connection")
 
     def close(self) -> None:
-        self._reader.close()
+        if self._reader is not None:
+            self._reader.close()
         super().close()
 
 

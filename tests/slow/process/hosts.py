@@ -165,12 +165,20 @@ def judge(cluster: ProcessCluster, host: str, *, has_proxy: bool, steps_count: i
     return Counter(words[0] for words in notes)
 
 
+#: A signal handler can interrupt the constructor of the standard library's SocketIO. Newer Pythons report that its finalizer
+#: then fails, which hraft cannot prevent.
+_HALF_BUILT_SOCKET_FILE = re.compile(
+    r"Exception ignored [^\n]*<socket\.SocketIO .*?AttributeError: 'SocketIO' object has no attribute '_sock'\n", re.DOTALL
+)
+
+
 def run_case(cluster: ProcessCluster, url: str, case: str) -> None:
     """Run one of `host_cases.py`."""
     shutil.copy(Path(__file__).with_name("host_cases.py"), cluster.folder)
     with Program(cluster, "case", "host_cases", *case.split(), url=url) as program:
         expect_exit(0, program)
-    assert "right\n" == program.log(), program.log() or "the program has printed nothing"
+    log = _HALF_BUILT_SOCKET_FILE.sub("", program.log())
+    assert "right\n" == log, log or "the program has printed nothing"
 
 
 @contextmanager
