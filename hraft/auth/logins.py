@@ -41,7 +41,7 @@ LOGINS_WAITING_COUNT = 64
 #: The most login checks that one client address can have pending before its next password is rejected.
 LOGINS_WAITING_PER_CLIENT_COUNT = 8
 #: The rate limit for one user name from one address: after COUNT failed logins, the client has to wait, and one failure expires
-#: every SECONDS. A login that is cached as valid never waits.
+#: every SECONDS. A login that is cached as valid is not rate-limited.
 FAILED_LOGINS_OF_USER_COUNT, FAILED_LOGIN_OF_USER_SECONDS = 10, 6.0
 #: The same kind of rate limit for all failed password logins from one address, regardless of the user name.
 FAILED_LOGINS_OF_ADDRESS_COUNT, FAILED_LOGIN_OF_ADDRESS_SECONDS = 50, 2.0
@@ -49,7 +49,7 @@ FAILED_LOGINS_OF_ADDRESS_COUNT, FAILED_LOGIN_OF_ADDRESS_SECONDS = 50, 2.0
 #: limits above. In an attack from many addresses, each address gets a password checked only rarely, and its last failure must
 #: still count at its next attempt.
 WRONG_PASSWORD_SECONDS = 600.0
-#: The minimum time between two log messages about failed logins from the same address.
+#: The minimum time between two log messages about failed logins from the same address, separately for passwords and for tokens.
 FAILED_LOGIN_LOG_SECONDS = 60.0
 #: The most addresses, or (address, user) pairs, whose failed logins are tracked. Beyond that, the oldest entry is evicted.
 FAILED_LOGINS_KEPT_COUNT = 8192
@@ -67,9 +67,9 @@ USER_FILE_POLL_SECONDS = 1.0
 
 
 class _Counts:
-    """A leaky bucket for each key: a count that decreases by one every `seconds_each` seconds, with the limit `most`.
+    """A leaky bucket for each key: a count that decreases by one every `seconds_each` seconds.
 
-    Only the most recently counted keys are kept.
+    `most` is the limit that `wait_seconds` applies. Only the most recently counted keys are kept.
     """
 
     def __init__(self, most: int, seconds_each: float) -> None:
@@ -376,8 +376,8 @@ class Logins:
         except LoginNeeded:
             if is_confirmed:
                 raise
-            # The credentials may be newer than this node's copy of the users. Report a temporary error, because clients do not
-            # retry after a 401.
+            # The credentials may be newer than this node's copy of the users. Report a temporary error, because clients normally
+            # do not retry after a 401.
             raise LoginsBusy(_UNKNOWN) from None
         return user if is_confirmed or not user.index else Unconfirmed(user)
 
@@ -537,7 +537,8 @@ class UserFileCache:
         self._run_in_thread = run_in_thread
         #: The version of the file that was last loaded or rejected.
         self._stamp: Stamp | None = stamp_of(path)
-        #: The version that the last poll found. It differs from `_stamp` while a change has been noticed but not yet read.
+        #: The version that was most recently noticed as new. It differs from `_stamp` while a change has been noticed but not yet
+        #: read.
         self._last_stamp: Stamp | None = self._stamp
         users = _checked(path, self._stamp)
         self.logins = Logins(users, run_hashing, clock.seconds)
@@ -568,7 +569,7 @@ class UserFileCache:
         report(self.problem)
 
     def _look(self, is_complete: bool) -> None:
-        """Poll the file in a thread, and reload it if it has changed.
+        """Poll the file in a thread, and reload it if it has changed. Does nothing during another poll, or after `stop`.
 
         If `is_complete` is true, a changed file is read at once. Otherwise, it is read only if it is the same as at the previous
         poll, because another process may still be writing it.
@@ -653,8 +654,8 @@ def _read_if_changed(path: str, known: Stamp | None, last: Stamp | None, is_comp
         return stamp, _checked(path, stamp, may_be_empty=False)
     except BadUserFile as error:
         if isinstance(error.__cause__, OSError) and error.__cause__.errno in (errno.EMFILE, errno.ENFILE):
-            # The process has run out of file descriptors, so the file itself may be valid. Raising leaves its stamp unrecorded,
-            # so that the next poll reads the file again.
+            # File descriptors have run out, so the file itself may be valid. Raising leaves its stamp unrecorded, so that the
+            # next poll reads the file again.
             raise
         return stamp, error
 

@@ -205,8 +205,8 @@ def edit_users(path: str, change: Callable[[dict[str, User]], object]) -> None:
 
     A missing file is treated as having no users. Comment lines are moved to the beginning of the file.
 
-    Raises BadUserFile if the file is invalid or inaccessible, or if another process is editing it. Exceptions from `change`
-    propagate, except that an OSError becomes BadUserFile. After any error, the file is unchanged.
+    Raises BadUserFile if the file is invalid, inaccessible or unsafe (see `_check_not_planted`), or if another process is editing
+    it. Exceptions from `change` propagate, except that an OSError becomes BadUserFile. After any error, the file is unchanged.
     """
     _check_not_planted(path)
     # Replace the target of a symbolic link and not the link, because other links may point to the same file.
@@ -259,7 +259,7 @@ def _check_not_planted(path: str) -> None:
 
 
 def _keep_owner(path: str, descriptor: int) -> None:
-    """Give the new file the owner of the old file at `path`.
+    """Give the new file the owner of the old file at `path`, if possible.
 
     This matters when root edits the user file of a node that runs as a different OS user.
     """

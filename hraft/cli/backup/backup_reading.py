@@ -1,4 +1,4 @@
-"""Reads a backup in any form that a user may pass: as a file or a stream, and possibly compressed."""
+"""Reads a backup that a user passes as a file or a stream, possibly compressed with gzip."""
 
 from __future__ import annotations
 

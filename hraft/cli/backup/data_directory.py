@@ -100,7 +100,7 @@ class Contents:
     snapshots: tuple[FoundSnapshot, ...]
     #: A description of the entries that are missing between the newest valid snapshot and the log; empty if there are none.
     gap: str
-    #: A description of the entries that are missing at the end of the log; empty if there are none, or if `damage` is set.
+    #: A description of the entries that are missing at the end of the log; empty if no loss is detected, or if `damage` is set.
     lost_end: str
 
     @property
@@ -129,8 +129,9 @@ class Contents:
 def read_contents(path: str, identity: Identity | None = None) -> Contents:
     """Read and verify all files of a data directory. If `identity` is given, it is used instead of node.json.
 
-    Raises DirectoryUnusable if `path` is not a data directory or cannot be read. Raises LogCorrupted if node.json is missing or
-    damaged, or if the file names are inconsistent. Raises FormatUnknown if a file has an unsupported format.
+    Raises DirectoryUnusable if `path` is not a data directory, and DirectoryUnusable or OSError if a file cannot be read. Raises
+    LogCorrupted if node.json is missing or damaged, or if the file names are inconsistent. Raises FormatUnknown if node.json or a
+    snapshot has an unsupported format.
     """
     files = ReadOnlyFileSystem()
     identity = identity or read_identity(files, path)
@@ -358,7 +359,7 @@ class Diagnosis:
 
 
 def diagnose_contents(contents: Contents) -> tuple[Diagnosis, ...]:
-    """Diagnose each way in which the directory differs from that of a cleanly stopped node.
+    """Diagnose how the directory differs from that of a cleanly stopped node.
 
     The problems that prevent a node from starting come first.
     """
@@ -422,7 +423,7 @@ def _of_snapshots(contents: Contents) -> list[Diagnosis]:
 
 
 def _of_state(contents: Contents) -> list[Diagnosis]:
-    """Load the newest snapshot as a starting node would, and return a diagnosis if that fails."""
+    """If the newest snapshot contains the key-value store, load it as a node would, and return a diagnosis if that fails."""
     newest = contents.newest
     if newest is None:
         return []

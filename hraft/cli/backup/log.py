@@ -127,7 +127,7 @@ def replay(session: Session, directory: str, to_index: int | None, prefix: str, 
     """Show the keys and values as they were after a log entry.
 
     The result may include the last entries of the log even if they were never committed, because the data of a single node does
-    not show which entries were committed.
+    not show whether its last entries were committed.
     """
     with held(directory) as path:
         contents = read_contents(path)
