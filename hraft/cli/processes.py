@@ -21,7 +21,7 @@ import click
 
 from hraft.operating_system import IS_LINUX, IS_POSIX
 
-#: How long a process has to exit after SIGTERM before it gets SIGKILL.
+#: How long a process has to exit after SIGTERM before it gets SIGKILL. The expiry or loss of a lock can shorten this time.
 GRACE_SECONDS = 5.0
 #: The Linux prctl(2) option that makes orphaned descendants children of this process instead of init.
 _PR_SET_CHILD_SUBREAPER = 36
@@ -64,7 +64,7 @@ def _first_line(path: str) -> bytes:
 def start_program(start: Callable[[tuple[str, ...]], T], command: tuple[str, ...]) -> T:
     """Start a program by calling `start(command)`, and return the result. Raises OSError.
 
-    A script without a "#!" line is run by /bin/sh, as it would be in a shell or a crontab.
+    On POSIX systems, a script without a "#!" line is run by /bin/sh, as it would be in a shell or a crontab.
     """
     # Look up the full path first, because Windows itself finds only .exe files, and would miss npm.cmd, for example.
     if not IS_POSIX:

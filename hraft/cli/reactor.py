@@ -23,7 +23,7 @@ _ended_by: list[int] = []
 def end(number: int) -> None:
     """Cancel the running subcommand, and exit with code 128 + `number` after it has cleaned up.
 
-    `number` is a signal number. This function can be called from any thread.
+    `number` is a signal number. This function can be called from any thread. Only the first call has an effect.
     """
     if not _ended_by:
         _ended_by.append(number)

@@ -117,8 +117,8 @@ _PASS_CREDENTIALS = "pass --user or --token-file"
 class Session:
     """The context of a subcommand: the global options and the output."""
 
-    #: The request layer of the subcommand's client, set by `adopt`. Subcommands use it to read the client's clock, to find the
-    #: node that was last contacted, and to send requests for which `Client` has no method.
+    #: The request layer of the subcommand's client, set by `adopt`. Subcommands use it, for example, to read the client's clock,
+    #: to find the node that was last contacted, and to send requests for which `Client` has no method.
     caller: Caller
 
     def __init__(
@@ -154,7 +154,9 @@ class Session:
         setattr(self.printing if name == "is_json" else self, name, value)
 
     def run(self, body: Body, runner: Runner | None = None) -> Any:
-        """Create a client, and return the result of `body(client)`. On an error, print it and exit with its exit code.
+        """Create a client, and return the result of `body(client)`.
+
+        On a HraftError, ValueError or OSError, print the error and exit with its exit code. On a broken pipe, exit silently.
 
         By default, `body` runs with blocking I/O. If it waits for Deferreds, pass `hraft.cli.reactor.run_in_reactor` as `runner`.
         """
@@ -206,7 +208,7 @@ class Session:
             detail += f"; {advice}"
         elif isinstance(error, Unavailable) and isinstance(error.__cause__, Refused) and error.__cause__.code in FULL_NODE_CODES:
             detail += f"; {_MAKE_ROOM}"
-        # The message of a split-brain error already contains advice, so none is added to it.
+        # The message of a split-brain error normally contains its own advice, so none is added to it.
         elif isinstance(error, (Unavailable, BadResponse)) and "503 split brain: " not in detail:
             detail += f"; {_CHECK_CERTIFICATES if 'certificate' in detail else CHECK_ENDPOINTS}"
         elif isinstance(error, LoginNeeded) and self.credentials is None:

@@ -51,7 +51,7 @@ from hraft.operating_system.files import (
 #     DIRECTORY/ca.pem  ca-key.pem      the CA's certificate and key
 #     DIRECTORY/NAME.pem  NAME-key.pem  a certificate that the CA has signed, and its key
 #
-# Keys use the curve P-256, and only their owner can read them. Only a renewal replaces existing files.
+# Generated keys use the curve P-256, and only the owner can read a new key file. Only a renewal replaces existing files.
 # Another program may have created the CA, so each new certificate is verified against it before it is written.
 
 
@@ -134,10 +134,10 @@ def renew(directory: str, name: str, days: int = DAYS) -> CreatedFiles:
 
 
 def _check_own_file(folder: Path, name: str) -> None:
-    """Raise CertificateUnusable unless the certificate's private key has a file of its own.
+    """Raise CertificateUnusable if a renewal would do damage because the private key has no file of its own.
 
-    If the key is stored in the certificate file, a renewal would remove it from the file that the node reads. If the key file is
-    a symlink to the certificate or to a CA file, a renewal would overwrite that file.
+    If the key is stored only in the certificate file, a renewal would remove it from the file that the node reads. If the key
+    file is a symlink to the certificate or to a CA file, a renewal would overwrite that file.
     """
     where, key_where = _paths(folder, name)
     is_linked = os.path.realpath(key_where) in map(os.path.realpath, (where, *_paths(folder, AUTHORITY)))

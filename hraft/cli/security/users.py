@@ -144,8 +144,8 @@ class _Group(click.Group):
 def users() -> None:
     """Manage the users of the cluster.
 
-    With FILE, the commands change the users in that file instead. A node uses the file if it is started with `twist hraft --auth
-    file:FILE`. The first admin must be created in such a file.
+    With FILE, all commands except `import` work on the users in that file instead. A node uses the file if it is started with
+    `twist hraft --auth file:FILE`. The first admin must be created in such a file.
     """
 
 

@@ -24,7 +24,8 @@ from hraft.client.transactions import Compare, Comparison, Delete, Get, Put, Txn
 from hraft.client.wire.encoding import transaction_document
 from hraft.kv.ranges import prefix_end
 
-#: The most keys in one batch. A batch is one transaction, with two comparisons for each key: its value and its lease.
+#: The most keys in one batch. A batch of several keys is one transaction, with two comparisons for each key: its value and its
+#: lease.
 _KEYS_COUNT: Final = limits.TRANSACTION_OPERATIONS_COUNT // 2
 #: The most bytes of keys and values in a batch of several keys. This limit is far below the request size limit, because the
 #: transaction contains each key or value up to three times, and JSON can need six bytes to escape one byte.

@@ -1,4 +1,4 @@
-"""Implements `hraft watch KEY -- COMMAND`, which runs COMMAND for each change of the watched keys.
+"""Implements `hraft watch KEY -- COMMAND`, which runs COMMAND when the watched keys change.
 
 It is meant to run as a service. So it follows the keys with a mirror (the client's local copy of a prefix), which survives
 cluster outages and restores from a backup. Only --since uses a plain watch instead.
@@ -37,7 +37,7 @@ def run_for_changes(
     changes_limit: int | None,
     is_reload: bool,
 ) -> int:
-    """Run `command` for each change of `key`, or of the keys with `prefix`.
+    """Run `command` when `key`, or a key with `prefix`, changes.
 
     Return after `changes_limit` revisions, or never if it is None. The result is the exit code of the last failed run, or 0.
     """
@@ -45,7 +45,7 @@ def run_for_changes(
     if key == b"":
         raise click.UsageError("KEY must not be empty; to watch all keys, pass --prefix ''")
     # Turn off the session's message about an unresponsive node, which is printed only once. The client's log is printed instead
-    # (except with --json), and reports every outage.
+    # (except with --json), and also reports later outages.
     session.silence_seconds = TIMEOUT_MAX / 2
     runs = ChangeCommand(command, changes_limit, is_reload)
 
@@ -58,8 +58,8 @@ def run_for_changes(
             if is_reload:
                 runs.reload()
             while not runs.wait_for_limit(_WAKE_SECONDS):
-                # Exit if the cluster rejects the credentials. The mirror would retry for ever, although it has found no better
-                # credentials in the password or token file.
+                # Exit if the cluster rejects the credentials or denies access. The mirror would retry for ever, although it has
+                # found no better credentials in the password or token file.
                 if isinstance(refusal := mirror._slot.synchronizer.refusal, (LoginNeeded, Forbidden)):
                     raise refusal
 
