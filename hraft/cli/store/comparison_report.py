@@ -73,7 +73,7 @@ class ComparisonReport:
         paths = {key: tuple(key.removeprefix(self._prefix).split("/")) for key in documented}
         causes = PathIndex(paths.values())
         differing = [_split(path) for path in comparison.differing - comparison.wrong.keys()]
-        # If the path of a differing field overlaps the path of no documented difference, a validator must have computed the
+        # If the path of a differing field overlaps the path of no documented difference, assume that a validator computed the
         # field. The validator may have used any other field, so all documented differences are then reported as possible causes.
         has_computed_field = any(not causes.overlapping(path) for path in differing)
         changed, varying = PathIndex(differing), PathIndex(map(_split, comparison.varying))
@@ -102,7 +102,7 @@ class ComparisonReport:
         return self._prefix + next((name for name in names if name in self._values), "/".join(path))
 
     def _field(self, path: Path) -> str:
-        """Return `path` as a key for a message, cut off before the first name that a validator has generated.
+        """Return `path` as a key for a message, cut off before the first name that a validator may have generated.
 
         A validator may build such names from parts of a secret value.
         """

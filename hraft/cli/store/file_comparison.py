@@ -48,11 +48,12 @@ class FileComparison:
 
     #: False if the keys fail validation, so that no instances could be compared. Then only `wrong` and `documented` are filled.
     has_instances: bool
-    #: The paths of all values that differ, including the differences that the manual documents.
+    #: The paths of the values that differ, including the differences that the manual documents, but not those in `varying`.
     differing: set[Path] = field(default_factory=set)
     #: The paths of the differences that are errors, each with the changed inputs that may have caused it.
     wrong: dict[Path, list[ChangedInput]] = field(default_factory=dict)
-    #: The paths of the mappings whose entries are in a different order in the two instances.
+    #: The paths of the mappings whose entries are in a different order in the two instances. A reordered `OrderedDict` is in
+    #: `differing` instead.
     reordered: set[Path] = field(default_factory=set)
     #: The paths whose value changes each time an instance is built, such as the current time.
     varying: set[Path] = field(default_factory=set)
@@ -88,10 +89,11 @@ def compare(
 ) -> FileComparison | None:
     """Compare the settings built from a parsed file with the settings that `conversion` has built from the file's keys.
 
-    Return None if the model's library cannot build an instance directly from the file.
+    Return None if the model's library cannot build an instance directly from the file, or would ignore a flat name in the file,
+    such as `db/host`.
 
     `doubts` lists the keys whose type cannot be inferred from their stored text. `timestamps` lists the keys whose value is or
-    contains an unquoted date or time in a YAML file.
+    contains an unquoted date or timestamp in a YAML file.
     """
     document = conversion.document
     if _has_flat_names(parsed, document):

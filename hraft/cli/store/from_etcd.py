@@ -1,7 +1,7 @@
 """The subcommand import-etcd, which copies the keys and leases of a running etcd.
 
-Fencing tokens rely on revisions that never decrease, so the cluster's revision is first raised to etcd's. Queues and locks rely
-on the order in which keys were created, so the keys are then created in the same order as in etcd.
+Fencing tokens rely on revisions that never decrease, so the cluster's revision is first raised to etcd's, if possible. Queues
+and locks rely on the order in which keys were created, so the keys are then created in the same order as in etcd.
 """
 
 from __future__ import annotations
@@ -232,8 +232,8 @@ def import_etcd(session: Session, url: str, etcd_cacert: str | None, etcd_cert: 
     """Copy all keys and leases from the etcd at URL, such as http://localhost:2379.
 
     Stop the programs that write to etcd first. Keys keep their order of creation, and hraft continues with revisions that are
-    higher than those of etcd. Leases get new ids and start with their full time to live. If etcd requires authentication, set
-    ETCDCTL_USER=name:password. After an error, run the command again.
+    higher than those of etcd, or warns that it cannot. Leases get new ids and start with their full time to live. If etcd
+    requires authentication, set ETCDCTL_USER=name:password. After an error, run the command again.
     """
     login = _login()
 

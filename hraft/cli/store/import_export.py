@@ -71,13 +71,14 @@ def import_keys(
 
     In JSON and TOML, `{"db": {"port": 5432}}` sets the key `db/port`. Values other than strings become JSON text. An entry whose
     name cannot be part of a key, such as `/shop/`, is stored as JSON in the key of its table (the object that contains it).
-    Without --model, each null gets a warning, because a program cannot tell it from the string `null`.
+    Without --model, each key set to null gets a warning, because a program cannot tell it from the string `null`.
 
     With --model, the command builds the settings twice: once directly from the file, and once from the keys that the import would
-    write, in the way that a mirror reads them. If any value differs between the two results, nothing is written. A table whose
-    entries would lose their types as separate keys, such as a `dict[str, Any]`, is stored as JSON in one key. An `OrderedDict`
-    that would lose its order is stored in the same way. If an earlier import wrote separate keys for these entries, those keys
-    are deleted. Stored entries that the file lacks are kept unless you pass --prune.
+    write, in the way that a mirror reads them. If a value differs between the two results, nothing is written, except that the
+    differences that the manual documents cause only a warning. A table whose entries would lose their types as separate keys,
+    such as a `dict[str, Any]`, is stored as JSON in one key. An `OrderedDict` that would lose its order is stored in the same
+    way. If an earlier import wrote separate keys for these entries, those keys are deleted. Stored entries that the file
+    lacks are kept unless you pass --prune.
 
     A JSON file can also be the output of `consul kv export` or `etcdctl get -w json`. If all values in etcdctl's output are
     empty, the output may come from `--keys-only`. Such a file is refused if it would overwrite a non-empty value.
@@ -248,7 +249,7 @@ def _print_counts(
 @pass_session
 @offline
 def export_keys(session: Session, prefix: str, kind: str, revision: int | None, backup: str | None) -> None:
-    """Write keys and their values to stdout, for `hraft import`. All keys are read at the same revision.
+    """Write keys and their values to stdout, for `hraft import`. The keys are normally all read at the same revision.
 
     Keys that expire, such as locks, are left out. To save a whole cluster, use `hraft backup`.
 

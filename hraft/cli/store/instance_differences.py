@@ -1,4 +1,4 @@
-"""Compares two instances of a settings model by everything that an application can observe: values, types and order."""
+"""Compares two instances of a settings model by what an application can observe: values, types and order."""
 
 from __future__ import annotations
 
@@ -61,7 +61,10 @@ def _walk(one: Any, other: Any, document: object, path: Path, visited: set[tuple
 
 
 def _parts(one: Any, other: Any, document: object) -> list[tuple[Path, object, object]] | None:
-    """Return (relative path, child of `one`, child of `other`) for each child of two containers, or None for other values."""
+    """Return (relative path, child of `one`, child of `other`) for each child of two containers.
+
+    Return None for values that are compared as a whole, such as numbers, sets, or lists of different lengths.
+    """
     if is_model(type(one)):
         return _model_parts(one, other, document)
     if isinstance(one, Mapping):
