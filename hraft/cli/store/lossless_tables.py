@@ -25,7 +25,7 @@ class Candidate(NamedTuple):
 
     @property
     def faults(self) -> tuple[int, int]:
-        """The number of validation errors, and the number of values that differ from the file. Lower is better."""
+        """The number of validation errors, and the number of wrong values, including `unordered`. Lower is better."""
         return len(self.findings.errors), len(self.unordered) + len(self.comparison.wrong if self.comparison else ())
 
 

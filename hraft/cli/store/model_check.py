@@ -134,7 +134,7 @@ class ModelCheck:
         self.ordered_tables: dict[bytes, Path] = {}
         #: Whether the file has keys and a format with typed values (JSON, TOML or YAML).
         self._has_types = False
-        #: The parsed file, if its format has typed values.
+        #: The parsed file, or None if `parsed_document` cannot rebuild it, as for a CSV or .env file.
         self._parsed: dict[str, Any] | None = None
         #: The differences between the settings from the keys and from the parsed file, or None if they were not compared.
         self._report_of_comparison: ComparisonReport | None = None
@@ -160,10 +160,10 @@ class ModelCheck:
         return self._variables is not None and self._variables.has_placeholder_for(_text(key[len(self._prefix) :]))
 
     def keys_to_store(self, values: Mapping[bytes, bytes], has_types: bool) -> dict[bytes, bytes]:
-        """Return the keys to write for a file, with JSON in one key for each table that separate keys would distort.
+        """Return the keys to write for a file, with JSON in one key for tables that separate keys would distort.
 
-        This also compares the settings built from these keys with those built from the file, and saves the result for `check`.
-        All keys include the prefix. `has_types` is True for JSON, TOML and YAML.
+        If possible, this also compares the settings built from these keys with those built from the file, and saves the result
+        for `check`. All keys include the prefix. `has_types` is True for JSON, TOML and YAML.
         """
         self._has_types = has_types and bool(values)
         self._parsed = parsed_document(values.values()) if self._has_types else None

@@ -42,9 +42,10 @@ class _Line(NamedTuple):
 
 
 def settings_in(model: Any, path: Path = (), outer: tuple[Any, ...] = ()) -> Iterator[tuple[Path, Any]]:
-    """Yield (field path, class) for `model` if it is a `BaseSettings`, and for each `BaseSettings` that it always contains.
+    """Yield (field path, class) for `model` if it is a `BaseSettings`, and for the `BaseSettings` classes nested in it.
 
-    Outer classes come first. `outer` holds the enclosing models, which stops the recursion for a model that contains itself.
+    Fields that default to None, or that allow several model classes, are skipped. Outer classes come first. `outer` holds the
+    enclosing models, which stops the recursion for a model that contains itself.
     """
     if is_settings(model):
         yield path, model
@@ -136,7 +137,7 @@ class Variables:
         #: The lines that are not imported although they match or resemble a field, by the key that each was probably meant to
         #: set.
         self._left_out: dict[str, _Line] = {}
-        #: The value that pydantic's own sources read from the file, for the path of each key.
+        #: The values that the model's settings sources read from the file, by the path of their key.
         self._expected: dict[Path, object] = {}
 
     def read(self, data: bytes) -> list[Entry]:
@@ -203,7 +204,7 @@ class Variables:
                 self._warn(f"{line} leaves {quoted(key)} as the default instance has it; pydantic alone would reset it")
 
     def _read_with(self, settings: _Settings, lines: list[_Line], outer: list[dict[str, Any]]) -> dict[str, Any]:
-        """Add a key for each field that one `BaseSettings` class reads from `lines`, and return the values that the class reads.
+        """Add keys for the fields that one `BaseSettings` class reads from `lines`, and return the values that the class reads.
 
         `outer` holds the results for the classes that were handled earlier, such as enclosing ones. Their values take precedence.
         """
@@ -289,7 +290,7 @@ class Variables:
     def _warn_of_environment(self) -> None:
         """Warn about lines that interact differently with the environment once they are keys.
 
-        The environment takes precedence over an .env file, but not over keys.
+        By default, the environment takes precedence over an .env file, but not over keys.
         """
         rivals = [rival for settings in self._all for rival in settings.competing_sources()]
         for key, line in self._lines.items():

@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 #: A key, its value, and its location in the file, such as "line 3". The location is "" if the key itself shows where it is.
 Entry: TypeAlias = tuple[bytes, bytes, str]
-#: A callback for warnings about data that is left out, or that other programs would read differently.
+#: A callback for warnings, such as about data that is left out, or that other programs would read differently.
 Warn: TypeAlias = Callable[[str], None]
 
 
@@ -16,7 +16,7 @@ class Omitted(bytes):
 
 
 class Incomplete(str):
-    """A warning that the file has only some of the keys of its source. With `--prune`, such a warning is an error."""
+    """A warning that the import may lack keys of the file's source. With `--prune`, such a warning is an error."""
 
 
 def quoted(key: str | bytes) -> str:

@@ -87,7 +87,7 @@ def _expanded(value: str, variables: dict[str, str], where: str, warn: Warn) -> 
 
 # --- writing ----------------------------------------------------------------------------------------
 
-#: Special shell variables, which shells do not store as plain strings. `write_env` rejects these names. For example, Bash
+#: Special shell variables, which shells do not treat as plain strings. `write_env` rejects these names. For example, Bash
 #: evaluates RANDOM='a[$(command)]' as arithmetic, which runs the command.
 _OF_SHELLS: Final = re.compile(
     r"_|BASH(_\w+|OPTS|PID)?|DIRSTACK|EPOCH(REALTIME|SECONDS)|E?UID|FUNCNAME|GROUPS|HISTCMD|LINENO|MAIL(CHECK|PATH)|OPTIND"

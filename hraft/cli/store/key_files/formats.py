@@ -96,7 +96,7 @@ def _entries(data: bytes, kind: str | None, warn: Warn) -> Iterable[Entry]:
 
 
 def text_of_file(data: bytes, encoding: str | None = None) -> str:
-    """Decode a file as UTF-8 or UTF-16, or failing that, with `encoding`. Raises ValueError."""
+    """Decode a file as UTF-8, UTF-16 or UTF-32, or failing that, with `encoding`. Raises ValueError."""
     with suppress(ValueError):
         return in_utf8(data).decode()
     if encoding is not None:

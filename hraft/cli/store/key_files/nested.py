@@ -1,7 +1,7 @@
 """Reads JSON and TOML, and writes JSON. Nested tables become keys like `a/b/c`, and non-string values become JSON text.
 
-Some names cannot be part of a key, such as "/shop/". Entries with such names are stored together as one JSON object, in the key
-of the table that contains them.
+Within a nested table, some names cannot be part of a key, such as "/shop/". Entries with such names are stored together as one
+JSON object, in the key of that table.
 """
 
 from __future__ import annotations
@@ -175,7 +175,7 @@ def json_of(value: Any) -> bytes:
 
 
 def _fits_into_key(name: str, value: Any) -> bool:
-    """Return whether the name of an entry can be part of a slash-separated key without making the nesting ambiguous."""
+    """Return whether the name of an entry can be part of a key: a reader of the keys must be able to tell where it ends."""
     return bool(name) and not name.endswith("/") and not ("/" in name and isinstance(value, dict))
 
 

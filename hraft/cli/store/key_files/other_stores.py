@@ -44,7 +44,7 @@ def read_consul(found: list[Any], warn: Warn) -> Iterator[Entry]:
 
 
 def advice_for_listing(found: object) -> str | None:
-    """Return advice for the user if `found` is a backup, an hraft key listing or an etcd 2 response; otherwise None.
+    """Return advice for the user if `found` looks like a backup, an hraft key listing or an etcd 2 response; otherwise None.
 
     The keys that these formats describe cannot be imported. A real export with text in a key named `index` or `mod_revision` is
     not mistaken for them, because an export writes text as a JSON string, and never as a number.

@@ -17,8 +17,8 @@ from hraft.cli.store.key_files.entries import Entry, Warn, quoted, text_of
 _FORMULA: Final = re.compile(r"'*[=+\-@\t]")
 #: Matches the integers that spreadsheets save unchanged, and that therefore need no escaping.
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,8}")
-#: Matches the letters that can occur in a number, date or time: an exponent "e", "T", "Z", "am", "pm", or a month name. Only a
-#: month name can be at the start of the text.
+#: Matches letters that can occur in a number, date or time, such as an exponent "e", "T", "Z", "am", "pm", or a month name. Only
+#: a month name can be at the start of the text.
 _NUMBER_WORD: Final = re.compile(
     r"(?<=[\d .])([etz]|[ap]m?)|(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)(uary|ruary|ch|il|e|y|ust|t|tember|ober|ember)?"
 )

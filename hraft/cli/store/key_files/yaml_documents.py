@@ -2,8 +2,8 @@
 
 PyYAML is used only to parse the text into events, so no tag can create a Python object.
 
-YAML parsers disagree about unquoted scalars such as `no`, `010` and `22:22`. So a scalar keeps its text, and counts as a number
-or a boolean only if JSON would write it in the same way. Capitalized booleans, such as `True` and `FALSE`, also count.
+YAML parsers disagree about unquoted scalars such as `no`, `010` and `22:22`, so these keep their text. A scalar counts as a
+number or a boolean only if JSON would write it in the same way. Capitalized booleans, such as `True` and `FALSE`, also count.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def _refuse(mark: Any, reason: str) -> NoReturn:
 
 
 def _composed(text: str) -> _Composer:
-    """Parse YAML with libyaml, and fall back to PyYAML's pure-Python parser. Raises ValueError if both fail.
+    """Parse YAML with libyaml if it is available, and fall back to PyYAML's pure-Python parser. Raises ValueError.
 
     Both are tried because each parser rejects some valid YAML that the other accepts.
     """
@@ -102,7 +102,7 @@ def _composed(text: str) -> _Composer:
 
 
 class _Composer:
-    """Builds the node tree of a YAML file, which must contain a single document. Raises ValueError, or a PyYAML error.
+    """Builds the node tree of a YAML file with at most one non-empty document. Raises ValueError, or a PyYAML error.
 
     Unsupported tags, and aliases that would make the document too large, are rejected before anything is expanded. libyaml's own
     composer is not used, because it has no limits, and can overflow the stack of the process.
@@ -163,7 +163,7 @@ class _Composer:
     def _node(self, event: Any, depth: int) -> yaml.Node:
         """Build the node that begins with `event`, check its tag and depth, and add its size to `_size`.
 
-        Error messages do not quote the node, because it may be a password.
+        Error messages do not quote the node's tag or value, because either may be a password.
         """
         if isinstance(event, yaml.AliasEvent):
             return self._aliased_node(event)
