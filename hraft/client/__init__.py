@@ -10,14 +10,14 @@ The package is layered. Each layer imports only from the layers listed below it:
 - `movable_mirror.py`: mirrors that the pytest plugin redirects to the node of each test
 - `isolation.py`: the registry of clients that the pytest plugin redirects to the node of each test
 - `recipes/`, `mirrors/`: leases, locks, elections and jobs; live copies of keys, their cache, and typed settings
-- `calls.py`, `watch.py`, `watch_stream.py`: one method for each HTTP route of the store, and watches
+- `calls.py`, `watch.py`, `watch_stream.py`: the client methods for keys and leases, and watches
 - `routing/`: cancellation scopes, node selection, timeouts, retries, sessions and batching
 - `wire/`: requests, responses and their JSON encoding
 - `drivers/`: all I/O and waiting, with aiohttp, with treq, or with sockets and threads
 - `checkpoints.py`: the periods of jobs, and the keys that record them
 - `errors.py`, `results.py`, `transactions.py`, `credentials.py`: the argument, result and exception types
 
-docs/reference.md specifies how the client behaves within an application. Each of those rules is implemented in one place: garbage
+docs/reference.md specifies how the client behaves within an application. Each topic has one main place in the code: garbage
 collection in `Scope.end_with`, forks in `blocking_handles/forks.py`, and callbacks in `routing/callbacks.py`.
 """
 

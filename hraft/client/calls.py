@@ -321,8 +321,8 @@ class Calls:
         timeouts = self._caller.timeouts.deadline_seconds if reconnect_timeout_seconds is None else reconnect_timeout_seconds
         first_revision = None if since is None else to_integer(since, "since")
         stream = WatchStream(self._caller, self._scope.child(), query, first_revision, timeouts)
-        # A watch without `since` must record its start revision before the next write. A blocking watch does that when it is
-        # created.
+        # A watch without `since` must record its start revision before the next write. A blocking watch normally does that when
+        # it is created.
         if since is None and not self._caller.driver.is_blocking:
             self._new_watches[stream] = None
         return Watch(stream)
@@ -446,7 +446,7 @@ def _page_request(
 async def _prefetch(caller: Caller, request: Request) -> Callable[[], Awaitable[Response | None]]:
     """Start a read in the background, and return an async function that waits for its response.
 
-    That function returns None if the read has failed or is late. The caller must then send the request again.
+    That function returns None if no response has arrived in time. The caller must then send the request again.
     """
     ended, responses = caller.driver.latch(), list[Response]()
     deadline = caller.deadline(min(CLIENT_FIRST_ATTEMPT_SECONDS, caller.timeouts.deadline_seconds))

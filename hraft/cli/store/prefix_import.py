@@ -35,7 +35,7 @@ _ATTEMPTS_COUNT: Final = 5
 
 
 class Plan(NamedTuple):
-    """The writes and deletions of an import, with transaction guards that fail if other clients make the plan stale."""
+    """The writes and deletions of an import, with transaction guards against concurrent changes by other clients."""
 
     #: The keys to write, each labelled "new" or "changed".
     changes: list[tuple[str, Put]]
@@ -49,8 +49,8 @@ class Plan(NamedTuple):
 class PrefixImport:
     """Imports a file with --prune or --model, where the result depends on the other stored keys with the prefix.
 
-    `plan` reads the prefix and computes the changes. `write` applies them, and plans again if another client has interfered. The
-    keys in `values` include the prefix. Job checkpoints and keys that expire are never pruned.
+    `plan` reads the prefix and computes the changes. `write` applies them, and plans again if a guard fails. The keys in
+    `values` include the prefix. Job checkpoints and keys that expire are never pruned.
     """
 
     def __init__(
@@ -69,9 +69,9 @@ class PrefixImport:
         self._permitted: set[bytes] = set()
 
     async def plan(self, client: Client) -> Plan:
-        """Read the prefix, validate the state that the import would leave, and return the plan. Nothing is written.
+        """Read the prefix, and return the plan. Nothing is written.
 
-        Raises Forbidden or WrongKeys.
+        With --model, also validate the state that the import would leave. Raises Forbidden or WrongKeys.
         """
         pairs, revision = await read_prefix(self._session, client, self._prefix, "import", self._warn)
         present = {pair.key: (pair.value, pair.lease) for pair in pairs}

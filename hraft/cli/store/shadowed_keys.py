@@ -17,7 +17,7 @@ from hraft.client.errors import Forbidden
 from hraft.client.results import TxnDone
 from hraft.client.transactions import Compare, Comparison, Put, Txn, to_bytes
 
-#: The most stored keys to list below a key that the file sets to null or to an empty table.
+#: The most stored keys to read below a key that the file sets to null or to an empty table.
 _READ_COUNT: Final = 100
 
 

@@ -1,6 +1,6 @@
 """The mirrors of `BlockingClient`: local copies of the keys below a prefix.
 
-A background thread loads the keys and keeps them up to date. The first read waits until they are loaded.
+Normally, a background thread loads the keys and keeps them up to date. The first read waits until they are loaded.
 """
 
 from __future__ import annotations
@@ -313,7 +313,8 @@ class _BlockingMirror(MirrorHandle[F]):
     def close(self) -> None:
         """Stop following changes. The mirror keeps its content, and can still be read.
 
-        If the mirror's thread is applying a change, for example in a slow validator, this does not wait for it.
+        If the mirror's thread is applying a change, for example in a slow validator, this does not wait for it. Only a
+        mirror with a cache file waits briefly, in order to write that file.
         """
         check_process()
         self._slot.synchronizer.close()
@@ -341,7 +342,8 @@ class BlockingMirror(_BlockingMirror[Synchronizer], KeysHandle):
     """A blocking Mirror. A background thread loads it and keeps it up to date. Any thread or event loop can read the mirror.
 
     Until the mirror has loaded, reads wait. The wait is limited by the client's deadline or by `start_timeout_seconds`, whichever
-    is shorter. If the mirror is still not loaded after this time, further reads raise Unavailable at once.
+    is shorter. Loading a cache file can add a few seconds. If the mirror is still not loaded after this time, further reads
+    normally raise Unavailable at once.
 
     After a fork, the child process begins with its parent's content. A mirror without a `with` block keeps updating in every
     child. A mirror with a `with` block updates only in children that read it.

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 class BlockingWatch(Wrapper[Watch], ForkAware, Iterator[Change]):
     """A blocking Watch, for use in `with` blocks and `for` loops. `close` can be called in any thread.
 
-    Without `since`, the watch reports the changes from the start of its `with` block. If it has no `with` block, it reports the
-    changes from its creation, unless it was created in an event loop: it then begins when it is first used.
+    Without `since`, the watch reports the changes from the start of its `with` block. If it has no `with` block, it normally
+    reports the changes from its creation. If it was created in an event loop, it begins when it is first used.
     """
 
     def __init__(self, create: Callable[[], Watch]) -> None:
