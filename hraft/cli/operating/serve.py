@@ -20,6 +20,6 @@ def serve() -> None:
 
     This is another name for `twist hraft`. `hraft serve --help` and twist-hraft(1) list the options.
     """
-    # This is only reached if options were given before `serve`. They are rejected, because an option such as --cert would be
-    # parsed as a client option, and the node would run without it.
+    # This is reached if options were given before `serve`. They are rejected, because an option such as --cert would be parsed as
+    # a client option, and the node would run without it.
     raise click.UsageError("write the options of a node after `serve`, and none before it")

@@ -19,7 +19,7 @@ from hraft.client.errors import Forbidden, LoginNeeded
 from hraft.errors import HraftError
 from hraft.net.addresses import url_of
 
-#: Maps the name of each list in a /v1/requests response to its label in the KIND column.
+#: Maps the name of each list in a /v1/requests response, except `slowest`, to its label in the KIND column.
 _KINDS: Final = {"clients": "client", "routes": "request", "prefixes": "keys"}
 _COLUMNS: Final = ("KIND", "NAME", "PER SECOND", "MEAN", "LONGEST")
 

@@ -1,4 +1,4 @@
-"""The checks that `hraft doctor` runs for the whole cluster: leader, quorum, members, alarms, users and versions."""
+"""The checks that `hraft doctor` runs for the whole cluster, such as leader, quorum, members, alarms, users and versions."""
 
 from __future__ import annotations
 
@@ -232,8 +232,9 @@ def _alarms(there: Sequence[NodeReport], caution: str) -> Iterator[Finding]:
 def _users(there: Sequence[NodeReport]) -> Iterator[Finding]:
     """Warn if the nodes do not all have the same users.
 
-    With admin credentials, the users are compared one by one. Without them, only the hashes of the nodes' user files are
-    compared. Members without a user file are not reported here, because the `users_missing` alarm covers them.
+    If the nodes have listed their users, which requires admin credentials, the users are compared one by one. Otherwise only the
+    hashes of the nodes' user files are compared. Members without a user file are not reported here, because the `users_missing`
+    alarm covers them.
     """
     logins = {look.name: look.logins for look in there if look.logins is not None}
     if len(logins) == sum(bool(look.status.get("users_hash")) for look in there):

@@ -17,15 +17,15 @@ from hraft.limits import DISK_RESERVE_BYTES, FILES_COUNT, HTTP_CONNECTIONS_LEAST
 from hraft.net.addresses import is_loopback, parse_address
 from hraft.net.tls import CERTIFICATE_WARNING_SECONDS, renewal_advice
 
-#: Less free disk space than this is reported as a warning. It is about ten times the space that the log needs between two
-#: snapshots, so the operator has time to react.
+#: Less free disk space than this is reported as a warning. It is about ten times the space that the log normally needs between
+#: two snapshots, so the operator has time to react.
 LOW_DISK_BYTES: Final = 10 * DISK_RESERVE_BYTES
 #: A node's clock may differ from the local clock by this much without a warning.
 CLOCK_SECONDS: Final = 3.0
 #: Warn if a node uses more than this fraction of its file descriptor limit.
 _OPEN_SHARE: Final = 0.8
 #: Warn if a node uses this fraction of its connection limit. Below it, if one of three nodes fails, the other two have room for
-#: its clients. The number of watches is then below its limit, too.
+#: its clients. The number of watches that have their own connection is then below its limit, too.
 _CONNECTIONS_SHARE: Final = 0.6
 #: Warn if watches use this fraction of a node's connection limit. Watches may use up to three quarters of the connections, and
 #: this is half of that. Below this fraction, if one of two read replicas fails, the other has room for the mirrors (client-side
@@ -39,7 +39,7 @@ _CERTIFICATE_USES: Final = {"HTTPS": "HTTPS", "peers": "connections between node
 
 
 def findings_of_machines(looks: Sequence[NodeReport], has_login: bool, wall: Callable[[], float]) -> list[Finding]:
-    """Check the disk, file descriptors, clock, certificates and access control of each node that has responded.
+    """Check the disk, resource limits, clock, certificates and access control of each node that has returned its status.
 
     `wall` returns the wall clock time. `has_login` is true if the command's requests contain credentials. In that case, a
     successful response does not show whether the node requires authentication.

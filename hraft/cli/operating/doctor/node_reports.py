@@ -49,7 +49,7 @@ class NodeReport:
 
     name: str
     url: str
-    #: The reason why there is no `status`; empty if the node has returned its status.
+    #: The reason why there is no `status`; empty if `status` is set.
     error: str = ""
     #: Whether the node has rejected the request because of missing or insufficient credentials.
     is_refusal: bool = False
@@ -91,7 +91,7 @@ class NodeReport:
 
     @property
     def sole_voter_process_id(self) -> str:
-        """The unique id of the node's running process if the node is the only voter of its cluster; otherwise empty."""
+        """The unique id of the node's running process if the node reports being its cluster's only voter; otherwise empty."""
         if self.claim is not None and self.claim.is_voter and self.claim.voters_count == 1:
             return self.claim.life
         return ""
@@ -106,8 +106,8 @@ class NodeReport:
 async def collect_node_reports(client: Client, caller: Caller, endpoints: str, wall: Callable[[], float]) -> list[NodeReport]:
     """Request the state of the endpoints, of all other members, and of any other clusters that these nodes have detected.
 
-    `endpoints` is a comma-separated list, and `wall` returns the wall clock time. If a request to a node fails, the error is
-    stored in that node's `NodeReport`. Raises BadAddress for an invalid endpoint.
+    `endpoints` is a comma-separated list, and `wall` returns the wall clock time. If the status of a node cannot be fetched, the
+    error is stored in that node's `NodeReport`. Raises BadAddress for an invalid endpoint.
     """
     named = list(dict.fromkeys(parse_endpoint(text.strip()) for text in endpoints.split(",") if text.strip()))
     asked = await _together([_look(client, caller, url, url, wall) for url in named])

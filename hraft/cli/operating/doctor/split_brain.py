@@ -2,8 +2,8 @@
 
 Clusters are *related* if they come from the same data, through a restore, a recovery or a copy of a data directory.
 
-The advice follows two rules. It never stops the only cluster that serves clients. And it never discards a cluster in favour of a
-cluster that has no majority.
+The advice follows two rules. It never discards the only cluster that serves clients. And it never discards a cluster in favour of
+a cluster that has no majority.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ _KEEP_DIRECTORIES: Final = "data directories away, and keep them: `hraft log rep
 @dataclass(frozen=True, slots=True)
 class _Node:
     name: str
-    #: The node's name for messages. It includes the HTTP address if another cluster has a node with the same name.
+    #: The node's name for messages. It includes the HTTP address if this node and a node of another cluster have responded with
+    #: the same name.
     description: str
     is_unreachable: bool = False
 
@@ -97,7 +98,7 @@ def _serves(look: NodeReport) -> bool:
 
 
 def findings_of_split_brain(looks: Sequence[NodeReport]) -> list[Finding]:
-    """Return one finding that has a line for each cluster, or an empty list if there is no split brain."""
+    """Return one finding that has a line for each cluster, or an empty list if no second cluster was found."""
     clusters = _clusters(looks)
     unknown = _unknown_addresses(looks, clusters)
     if len(clusters) < 2 and not unknown:
@@ -137,7 +138,8 @@ def advice_in_split_brain(looks: Sequence[NodeReport]) -> str:
 def _clusters(looks: Sequence[NodeReport]) -> list[_Cluster]:
     """Group the nodes into clusters, and label the clusters A, B and so on.
 
-    Their order does not depend on the order of the endpoints, so a second run of the command assigns the same labels.
+    Their order does not depend on the order of the endpoints, so a second run of the command assigns the same labels unless the
+    state of the clusters has changed.
     """
     clusters = [_Cluster(group) for group in by_cluster(looks)]
     clusters.sort(key=_order)
@@ -272,8 +274,8 @@ def _related_to(cluster: _Cluster, clusters: Sequence[_Cluster]) -> list[_Cluste
 def _choice(clusters: Sequence[_Cluster]) -> Iterator[str]:
     """Yield the instructions for keeping each of the clusters and stopping the others.
 
-    There are no instructions for a cluster that has no majority, or if keeping it would mean stopping the only cluster that
-    works.
+    No steps are listed for a cluster that has no majority, or if they would stop a cluster that may be serving clients in favour
+    of one that is not.
     """
     for kept in clusters:
         others = _related_to(kept, clusters) or [other for other in clusters if other is not kept]
