@@ -1,8 +1,8 @@
 """Recognizes checkpoints: keys in which hraft records the progress of a job.
 
 There are three kinds: the last completed period of a `once` job, the last run of a Celery beat task, and the counter of a rate
-limit whose window is too long for a ttl. If a checkpoint is deleted or rolled back, a job runs twice. A checkpoint is an ordinary
-key, so it can be told from a setting only by its name and value.
+limit whose window is too long for a ttl. If a checkpoint is deleted or rolled back, a job can run twice. A checkpoint is an
+ordinary key, so it can be told from a setting only by its name and value.
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ NUMBER: Final = re.compile(r"[0-9]+")
 def check_period(period: str) -> str:
     """Validate the name of a job's period, such as "2027-03", and return it unchanged.
 
-    Raises ValueError if the name is too long or not printable, or if later periods would not sort after it. For example, "23:59"
-    is followed by "00:00", and "31.12.2027" by "01.01.2028".
+    Raises ValueError if the name is too long, is not printable, or has no number. If it has several numbers, the first must have
+    four or more digits, like a year. Otherwise later periods might not sort after it: "23:59" is followed by "00:00", and
+    "31.12.2027" by "01.01.2028".
     """
     if len(to_text(period, "a period")) > PERIOD_CHARACTERS_COUNT or not period.isprintable():
         raise ValueError(f"a period must have at most {PERIOD_CHARACTERS_COUNT} printable characters, unlike {period[:40]!r}")

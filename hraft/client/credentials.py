@@ -16,15 +16,16 @@ from hraft.net.secrets import is_in_quotes, read_secret, visible
 _TOKEN = re.compile(r"[!-9;-~]{1,1024}")
 #: The format of the tokens that `hraft users token` generates.
 _OWN_TOKEN = re.compile(r"hraft_[\w-]{43}", re.ASCII)
-#: Paths with these prefixes refer to file descriptors. They are never reread, because a descriptor may later refer to a different
-#: file.
+#: Paths with these prefixes can refer to file descriptors. They are never reread, because a descriptor may later refer to a
+#: different file.
 _DESCRIPTORS = ("/dev/stdin", "/dev/fd/", "/proc/")
 
 
 class Credentials(Struct, frozen=True, dict=True):
     """The credentials of one user. The secret does not appear in `repr`.
 
-    If the credentials were read from a regular file, the client rereads the file when a node rejects them.
+    If the credentials were read from a regular file, the client rereads the file when a node rejects them. This does not
+    apply to stdin, or to paths under `/dev/fd/` and `/proc/`.
     """
 
     # The path of the credentials file is stored in `__dict__`, and not in a field, so that it does not affect equality:
@@ -99,7 +100,7 @@ class Credentials(Struct, frozen=True, dict=True):
     def _remember_file(self, path: str, user: str | None = None) -> Credentials:
         """Record the file that these credentials were read from, for `_read_again`, and return `self`.
 
-        Pass `user` if the file contains only the password.
+        Pass `user` if the file contains only the password. Stdin and the paths in `_DESCRIPTORS` are not recorded.
         """
         if path != "-" and not path.startswith(_DESCRIPTORS):
             # Symlinks are not resolved, because Kubernetes updates a secret by replacing a symlink.
@@ -134,9 +135,10 @@ class Credentials(Struct, frozen=True, dict=True):
 def read_credentials(path: str, option: str = "the file with the credentials") -> Credentials:
     """Read credentials from a file whose first line is `user:password` or a token.
 
-    If it is a regular file, a client rereads it when a node rejects the credentials.
+    If it is a regular file, a client rereads it when a node rejects the credentials. This does not apply to stdin, or to paths
+    under `/dev/fd/` and `/proc/`.
 
-    `option` is what error messages call the file, for example the name of your command-line option for `path`.
+    `option` names the file in the error message if it cannot be read. For example, pass the name of your command-line option.
 
     Raises BadUserFile if the file is unreadable or invalid, or if other users may read or write it. Read access for the file's
     group is allowed.

@@ -78,8 +78,8 @@ else:
 
 T = TypeVar("T")
 _Sessions: TypeAlias = "AsyncGenerator[aiohttp.ClientSession, None]"
-#: The size of each socket read. By default, asyncio allocates a new buffer of 256 KiB for each read. For 128 KiB or more, glibc
-#: maps and unmaps memory, which costs three system calls and a page fault for each response.
+#: The maximum size of a socket read. By default, asyncio allocates a new buffer of 256 KiB for each read. For 128 KiB or more,
+#: glibc maps and unmaps memory, which costs three system calls and a page fault for each response.
 _READ_BYTES = 64 * 1024
 #: The delay before restarting a task that was cancelled before it began. An event loop that is shutting down cancels all tasks,
 #: and the delay keeps it from getting a new task.
@@ -108,7 +108,7 @@ class AsyncioDriver:
         self._sessions: dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, _Sessions]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         #: The tasks whose start is delayed, each with the event loop that will start it. If that loop is closed first, the next
-        #: loop that uses this driver starts the task.
+        #: loop that opens a session starts the task.
         self._delayed: dict[BackgroundTask, asyncio.AbstractEventLoop] = {}
         #: The responses with a `read` in progress. They must be closed explicitly, because closing their session does not
         #: interrupt the read.

@@ -97,8 +97,8 @@ def run(call: Coroutine[Any, Any, T]) -> T:
 def clean_up(call: Coroutine[Any, Any, None]) -> None:
     """Run a coroutine that closes or releases something.
 
-    Unlike `run`, this also works in gevent's hub and during interpreter shutdown. Signal handlers and destructors release things
-    there, although no other client call would work.
+    Unlike `run`, this may also be called in gevent's hub and during interpreter shutdown. Signal handlers and destructors release
+    things there, where other client calls can fail.
     """
     gevent = _gevent("socket")
     try:
@@ -135,7 +135,7 @@ def _gevent(module: str) -> Any:
 def _start_thread(work: Callable[[], None], name: str | None) -> None:
     """Run `work` in a new daemon thread, without waiting for the thread to start. Raises NoThread.
 
-    If `name` is None, the thread is a low-level `_thread` thread that is not registered with `threading`.
+    If `name` is None, or under gevent, the thread is a low-level `_thread` thread that is not registered with `threading`.
 
     The caller never calls `Thread.start` itself, because that method waits for the new thread. A signal handler could raise an
     exception during the wait. Under gevent, the wait would also run other greenlets, even between a fork and its exec. So a
@@ -325,8 +325,8 @@ class BlockingDriver:
                     connection.sock = context.wrap_socket(
                         connection.sock, server_hostname=connection.host.rstrip("."), do_handshake_on_connect=False
                     )
-                    # `_call_with_extended_timeout` turns handshake timeouts into NotSent. So from here on, a TimeoutError comes
-                    # from the application (a signal handler), and must not be treated as a network error.
+                    # `_call_with_extended_timeout` turns handshake timeouts into NotSent. So from here on, a TimeoutError without
+                    # an errno comes from the application (a signal handler), and must not be treated as a network error.
                     expires_at = inf
                     handshake = partial(
                         _call_with_extended_timeout, connection.sock, connection.sock.do_handshake, patience, NotSent
@@ -464,7 +464,7 @@ def _close(connection: http.client.HTTPConnection) -> None:
 
 
 class _Lookup:
-    """Resolves a host name in a separate thread, because `getaddrinfo` has no timeout."""
+    """Resolves a host name in a separate thread if possible, because `getaddrinfo` has no timeout."""
 
     def __init__(self, host: str) -> None:
         self.addresses: list[str] = []
@@ -527,7 +527,7 @@ _SOCKET_TIMEOUT = re.compile(r"(.*The (read|write|handshake) operation )?timed o
 def _is_network_error(error: BaseException, expires_at: float) -> bool:
     """Return whether `error` is a failure of the connection, rather than an exception raised by the application.
 
-    `expires_at` is when the socket's timeout is due. A TimeoutError well before that time is not from the socket.
+    `expires_at` is when the socket's timeout is due. A much earlier TimeoutError without an errno is not from the socket.
 
     An exception from the application must propagate unchanged. Celery, for example, raises one in a signal handler when a task
     exceeds its time limit.
@@ -544,7 +544,7 @@ class _Response(http.client.HTTPResponse):
     """An HTTP response that applies a short socket timeout only to the wait for its first byte.
 
     `_call_with_extended_timeout` uses short timeouts, and retries after each one. A timeout in the middle of the headers would
-    lose the part that was already read, so the timeout is raised to `_HEADERS_SECONDS` once the first byte has arrived.
+    lose the part that was already read, so a shorter timeout is raised to `_HEADERS_SECONDS` once the first byte has arrived.
     """
 
     #: A class-level default, because the finalizer reads `fp` even if a signal handler has interrupted the constructor.
