@@ -208,7 +208,7 @@ def _reported(is_json: bool) -> Iterator[None]:
         sys.exit(BROKEN_PIPE)
     except click.ClickException as error:
         explained = _with_advice(error) if isinstance(error, click.NoSuchOption) else error
-        # A command group that is called without a subcommand prints its help text, which stays plain text even with --json.
+        # NoArgsIsHelpError carries the help text of a command group that needs a subcommand. Help stays plain text with --json.
         raise (BadCommandLine(explained) if is_json and not isinstance(error, NoArgsIsHelpError) else explained) from error
 
 

@@ -69,8 +69,8 @@ def continue_at_time(store: KeyValueStore, last_index: int, now_nanoseconds: int
         store.continue_as_new_cluster(gap_count)
         return last_index + gap_count
     # The revision may have been raised above the clock. In that case, keep it ahead of the clock, by a lead that is rounded up to
-    # a multiple of `_LEAD_STEP_COUNT` and does not depend on the current time. All backups of a cluster, and of the clusters
-    # restored from them, then get the same lead, so the latest restore has the highest revisions.
+    # a multiple of `_LEAD_STEP_COUNT` and does not depend on the current time. The backups of a cluster, and of the clusters
+    # restored from them, then normally get the same lead, so the latest restore has the highest revisions.
     steps_count = -((passed_time - store.revision) // _LEAD_STEP_COUNT)
     store.continue_as_new_cluster(time + max(0, steps_count) * _LEAD_STEP_COUNT - store.revision)
     return time
@@ -100,7 +100,7 @@ def create_cluster(
 def _copy_application(directory: str, contents: Contents, raft_address: str) -> Identity:
     """Create a new cluster from the data of an application that has its own state machine.
 
-    The snapshot and the commands after it are copied unchanged, because only the application can apply the commands.
+    The state in the snapshot and the later commands are copied unchanged, because only the application can apply the commands.
     """
     old, snapshot, files = contents.identity, contents.newest, LocalFileSystem()
     # Replace all entries except commands with no-ops, because old configuration entries would bring the old members back.

@@ -56,8 +56,8 @@ def _matching(pattern: str, advice: str) -> Callable[[click.Context, click.Param
     callback=_matching(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", "up to 63 lowercase letters, digits and inner hyphens"),
     help="Namespace of all objects.",
 )
-# At most 5 replicas are allowed. With more, a split brain is possible: the first three pods could lose their volumes and start a
-# new cluster, while the other pods still form a majority of the old cluster.
+# At most 5 replicas are allowed. With 7, for example, a split brain is possible: the first three pods could lose their volumes
+# and start a new cluster, while the other pods still form a majority of the old cluster.
 @click.option("--replicas", type=click.IntRange(3, 5), default=3, show_default=True, help="Number of nodes.")
 @click.option(
     "--quota-mib",
@@ -85,7 +85,7 @@ def kubernetes(
 ) -> None:
     """Print a manifest for `kubectl apply`.
 
-    The manifest needs two Kubernetes Secrets, one for TLS and one for the users: see docs/kubernetes.md.
+    Without --restore, the manifest needs two Kubernetes Secrets, one for TLS and one for the users: see docs/kubernetes.md.
     """
     template = (resources.files("hraft") / "deploy" / (RESTORE_MANIFEST if restore else MANIFEST)).read_text("utf-8")
     # Use `safe_substitute`, because `substitute` would reject the $(VARIABLE) references that are meant for Kubernetes.

@@ -42,8 +42,8 @@ def study(story: str | None, without: str | None, student_path: str | None, html
 
     A story is a sequence of steps. Without STORY, the command lists the built-in stories, beginning with the lessons in their
     recommended order. STORY can also be a file with one step in each line, or - to type the steps. The step `help` lists the
-    available steps. On a terminal, a story waits for Enter after each step. The exit code is 2 if a step from a file or pipe is
-    invalid, and 1 if the code in the file of --with has an error, such as an exception.
+    available steps. On a terminal, a story waits for Enter after each step. Without a terminal, an invalid step ends the command
+    with exit code 2. The exit code is 1 if the code in the file of --with has an error, such as an exception.
     """
     if without and student_path is not None:
         raise click.UsageError("--without removes a rule from hraft's own Raft, so it cannot be combined with --with")

@@ -314,10 +314,10 @@ def lock(
     To make a write to hraft succeed only while the lock is held, send it in a transaction that compares the create_revision of
     HRAFT_FENCE_KEY with HRAFT_FENCE.
 
-    When hraft receives a signal, the command gets SIGTERM, and SIGKILL 5 s later. If the cluster does not respond, the command
-    gets SIGTERM when a fifth of --ttl is left, and SIGKILL when a tenth is left. If the lock was taken away, for example with
-    --break, or if Ctrl-Z has suspended hraft for more than --ttl, the command is killed at once. Child processes are only stopped
-    on Linux. They are left running if the command ends by itself while the lock is held.
+    When hraft receives a signal such as SIGTERM, the command gets SIGTERM, and SIGKILL 5 s later. If the cluster does not
+    respond, the command gets SIGTERM when a fifth of --ttl is left, and SIGKILL when a tenth is left. If the lock was taken away,
+    for example with --break, or if Ctrl-Z has suspended hraft for more than --ttl, the command is killed at once. Child processes
+    are only stopped on Linux. They are left running if the command ends by itself while the lock is held.
 
     A script without `#!` is run by `/bin/sh`. If the command cannot be run, for example because it is not executable, `hraft`
     exits with code 2 before it takes the lock.

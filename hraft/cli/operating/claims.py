@@ -16,7 +16,7 @@ class Claim(msgspec.Struct, frozen=True):
     """What a node reports about its cluster at /v1/discovery, so that a split brain can be detected.
 
     This has the node's name, and those fields of `hraft.web.admin.cluster.ClusterClaim` that the command-line tool uses. A field
-    is None or empty if the node's release does not report it. Releases before 0.6 report only `cluster`.
+    is None or empty if the node's release does not report it. Releases before 0.6 report no claim field except `cluster`.
     """
 
     #: The name of the cluster, as in the header X-Hraft-Cluster.

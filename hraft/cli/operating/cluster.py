@@ -27,9 +27,11 @@ T = TypeVar("T")
 async def leaders_view(client: Client, session: Session) -> tuple[ClusterView, str]:
     """Return the leader's view of the cluster, and the URL that returned it.
 
-    If the leader does not respond, return another node's view instead. The leader's view is preferred for two reasons. Only the
-    leader tracks the progress of all members. And a node that was removed from the cluster may report outdated members, or
-    wrongly report that there is no leader.
+    A follower's view is accepted too, if the follower has just fetched the members' progress from the leader. If the leader does
+    not respond, return another node's view instead.
+
+    The leader's view is preferred for two reasons. Only the leader tracks the progress of all members. And a node that was
+    removed from the cluster may report outdated members, or wrongly report that there is no leader.
 
     Raises ClientError if no node responds.
     """
@@ -66,7 +68,7 @@ def _leader_url(view: ClusterView) -> str | None:
     return next((url_of(member.http_address) for member in view.members if member.is_leader and member.http_address), None)
 
 
-#: How long `hraft status` and `hraft members list` wait for the response of a node before they treat it as unreachable.
+#: The longest time that `hraft status` and `hraft members list` wait for a node's response before they treat it as unreachable.
 _NODE_TIMEOUT_SECONDS = 3.0
 
 
@@ -78,7 +80,7 @@ class _Report(NamedTuple):
 
     #: The status of each member, or of each endpoint if no node has returned the list of members.
     nodes: list[dict[str, Any]]
-    #: The ids of the clusters that respond at the endpoints. Empty if no node has returned the list of members.
+    #: The ids of the clusters that were detected at the endpoints. Empty if no node has returned the list of members.
     clusters: set[str]
     #: Whether a member has stopped serving clients because of a split brain.
     is_paused: bool = False
@@ -127,7 +129,7 @@ def status(session: Session, follow: bool, interval_seconds: float) -> None:
 
 
 async def _look(client: Client, session: Session) -> _Report:
-    """Collect the status of all members, and the ids of the clusters that respond at the endpoints.
+    """Collect the status of all members, and the ids of the clusters that are detected at the endpoints.
 
     If no node returns the list of members, collect only the status of each endpoint.
     """
@@ -135,7 +137,7 @@ async def _look(client: Client, session: Session) -> _Report:
     try:
         view, view_url = await leaders_view(client, session)
     except (LoginNeeded, Forbidden):
-        # The credentials are missing or were rejected. Do not try the other nodes, because they would return the same error.
+        # Authentication or authorization failed. Do not try the other nodes, because they would return the same error.
         raise
     except ClientError:
         nodes = _with_lags(list(_ask_all(client, {url: url for url in sorted(urls)}, None).values()))
@@ -480,7 +482,8 @@ def promote(session: Session, node_id: str) -> None:
 def transfer(session: Session, node_id: str | None) -> None:
     """Transfer leadership to the given voter.
 
-    By default, the target is the most up-to-date voter. Use this command, for example, before you stop the leader.
+    By default, the target is the most up-to-date voter that can take over. Use this command, for example, before you stop the
+    leader.
     """
     leader = _change(session, node_id, lambda client: client.transfer_leadership(node_id))
     _done(session, f"{leader} leads", {"leader": leader})
