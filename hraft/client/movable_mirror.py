@@ -42,7 +42,7 @@ class MovableSlot(SynchronizerSlot[F]):
         synchronizer = self.renew()
         if self._call_in_loop is not None:
             # The mirror's `async with` block is still open, and reads from an asyncio or Twisted mirror cannot wait for it to
-            # load. So start with an empty copy, which is correct because the node of a test starts without keys.
+            # load. So start with an empty copy. The node of a test starts without keys, too.
             synchronizer.begin_empty()
             self.keep_alive()
             with suppress(RuntimeError):  # The loop is closed.

@@ -37,8 +37,8 @@ class TypedSynchronizer(Synchronizer, Generic[T]):
     """A synchronizer that exposes the latest state that passes the model's validation, as an instance of the model.
 
     While the keys in the store are invalid, `value` stays the same and the changes are withheld from `on_change`. They are
-    delivered with the next valid state. When changes arrive faster than they can be converted, their states are collected and
-    only the newest valid state is converted into `value`.
+    delivered with the next valid state. When changes arrive faster than they can be converted, they are collected and converted
+    together, so `value` may skip states.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class TypedSynchronizer(Synchronizer, Generic[T]):
 
     @property
     def error(self) -> InvalidSettings | None:
-        """The validation error of the current keys in the store, or None if they are valid and `value` reflects them."""
+        """The validation error of the newest keys that were converted, or None if they were valid."""
         return self._error
 
     def __repr__(self) -> str:
@@ -131,9 +131,8 @@ class TypedSynchronizer(Synchronizer, Generic[T]):
             return state.position.revision, []
         shown = self._convert()
         cached = self._cached if self.good is None else None
-        # If there is no valid value yet, fall back on the cached state, but only if it is from this cluster (or from one related
-        # to it by `hraft restore`). The cache file may have been written by a process that used another cluster, such as a test
-        # cluster.
+        # If there is no valid value yet, fall back on the cached state, unless it is known to be from an unrelated cluster. The
+        # cache file may have been written by a process that used another cluster, such as a test cluster.
         if cached is not None and has_same_ids(cached.position.cluster, state.position.cluster) and self._adopt(cached) is None:
             self._withheld = difference(cached.pairs, state.pairs, state.position.revision)
         return shown

@@ -30,8 +30,8 @@ _BRIEF_SECONDS = 0.1
 #: To name the holder in a log or error message, the client reads at most `_MESSAGE_KEYS_COUNT` queue keys (those with the oldest
 #: leases), and waits at most `_MESSAGE_SECONDS` for them.
 _MESSAGE_KEYS_COUNT, _MESSAGE_SECONDS = 8, 2.0
-#: If the wait for a lock is interrupted (by Ctrl-C or a cancellation), the client waits this long for its key to be removed from
-#: the queue. After that, the removal continues in the background.
+#: If the wait for a lock is interrupted, such as by Ctrl-C or a cancellation, the client waits this long for its key to be
+#: removed from the queue. After that, the removal continues in the background.
 _INTERRUPTED_SECONDS = 0.5
 
 

@@ -95,7 +95,8 @@ class Contender:
             raise ValueError(f"timeout_seconds must be 0 or more, and not {timeout_seconds}; None waits without limit")
         self._timeout_seconds = timeout_seconds
         self._raises_if_lost = raise_if_lost
-        #: Callbacks that were passed to `on_lost` while no acquisition was active. They apply to every future acquisition.
+        #: Callbacks that were passed to `on_lost` while no acquisition was active, or before the acquisition had its lease. They
+        #: apply to every future acquisition.
         self._callbacks: list[Callable[[], object]] = []
         #: Called with a message that names the holder, if the client has to wait for the lock for more than a moment.
         self.tell: Callable[[str], object] = partial(calls_of(client).scope.log.write, "info", "%s")

@@ -119,7 +119,10 @@ class ObservationHandle:
         self._scope.end(RELEASED)
 
     async def _next(self) -> Incumbent | None:
-        """Wait until the leader or its value changes, and return the leader. Raises StopAsyncIteration after `close`."""
+        """Wait until the leader or its value changes, and return the leader. Raises StopAsyncIteration after `close`.
+
+        The first call returns the current leader without waiting for a change.
+        """
         if self._scope.reason is FORKED:
             self._scope, self._watch = calls_of(self._client).scope.child().end_with(self), None
         try:
@@ -169,7 +172,7 @@ class ObservationHandle:
 
 
 class Observation(ObservationHandle, AsyncIterator["Incumbent | None"]):
-    """An async iterator that yields the current leader, and then each change of the leader or of its value.
+    """An async iterator that yields the current leader, and then yields again when the leader or its value has changed.
 
     It yields None when there is no leader.
     """

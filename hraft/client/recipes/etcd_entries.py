@@ -1,7 +1,7 @@
 """Finds the keys `NAME/<lease>`, with which etcd clients and `POST /v3/lock/lock` hold a lock or wait for it.
 
-The range of these keys can also contain any number of application keys, such as `NAME/17`. If the range is large, the client does
-not read it, but asks a node for the lock holders. The node finds them through their leases.
+The range of these keys can also contain any number of application keys, such as `NAME/17`. If the range is large, the client
+first asks a node for the lock holders, to avoid reading the whole range. The node can find the holders through their leases.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class EtcdEntries:
         self._name = name
         #: The range of the keys `NAME/<lease id>`. The id is hexadecimal without leading zeros, so it begins with 1 to f.
         self.start, self.end = name + b"/1", name + b"/g"
-        #: The number of keys in the range, including application keys, when it was last read.
+        #: The number of keys in the range, including application keys, when they were last counted.
         self.keys_count = 0
 
     def among(self, pairs: Iterable[KeyValue]) -> list[KeyValue]:

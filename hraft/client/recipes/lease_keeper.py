@@ -26,7 +26,7 @@ from hraft.client.transactions import Ttl, to_seconds
 from hraft.client.wire.encoding import read_lease
 from hraft.client.wire.messages import Request
 
-#: How long `revoke` waits for the cluster. After that, it returns, and the revocation is retried in the background.
+#: How long `revoke` waits for the cluster by default. After that, it returns, and the revocation is retried in the background.
 _REVOKE_TIMEOUT_SECONDS = 2.0
 #: How long a blocking call that detects the loss of the lease waits for the `on_lost` callbacks, which run in another thread. The
 #: wait is limited, because a callback may need a lock or other resource that the calling thread holds.
@@ -95,7 +95,7 @@ class LeaseKeeper:
 
     @property
     def remaining_seconds(self) -> float:
-        """The time for which the lease will certainly last without another renewal."""
+        """The minimum time until the lease expires, if it is not renewed."""
         return self.expires_at - self._driver.seconds()
 
     def on_lost(self, callback: Callable[[], object]) -> None:
@@ -105,7 +105,7 @@ class LeaseKeeper:
             self._call_back()
 
     async def ended(self) -> bool:
-        """Wait until the lease ends. Return True if it was lost, and False if this client revoked it or was closed."""
+        """Wait until the lease ends. Return True if it was lost, and False otherwise, such as after `revoke`."""
         while self.scope.reason is None:
             await self.scope.pause(self.remaining_seconds)
             if self.remaining_seconds <= 0:
