@@ -18,8 +18,8 @@ from weakref import ref
 
 from hraft.operating_system import IS_POSIX
 
-#: How often a wait for data is interrupted to check that the file descriptor still belongs to the socket. If the application has
-#: reused the descriptor number, the wait would otherwise continue on the application's file.
+#: How often `CheckedReader` interrupts a wait for data to check that the file descriptor still belongs to the socket. If the
+#: application has reused the descriptor number, the wait would otherwise continue on the application's file.
 _CHECK_INTERVAL_SECONDS = 1.0
 #: For each socket, the id of the process that opened it, and its inode. This is not a WeakKeyDictionary, because its weakref
 #: callbacks are Python code, and an exception that a signal handler raises in such a callback is lost.

@@ -70,7 +70,7 @@ def _created(path: str, flags: int = 0) -> Iterator[int]:
         descriptor = os.open(path, _FLAGS | flags, _MODE)
     try:
         if hasattr(os, "fchmod"):
-            # Set the mode again, because the umask may have removed bits. This fails on file systems without modes.
+            # Set the mode again, because the umask may have removed bits. This can fail on file systems without modes.
             with suppress(OSError):
                 os.fchmod(descriptor, _MODE)
         yield descriptor
@@ -100,7 +100,7 @@ def _locked(path: str) -> Iterator[None]:
 
 
 def _replace(path: str, content: bytes) -> None:
-    # All writers use the same temporary name, so a file left by a killed writer is removed by the next writer.
+    # All writers use the same temporary name, so a file left by a killed writer is removed at the next replacement.
     temporary = f"{path}.new"
     with suppress(FileNotFoundError):
         os.unlink(temporary)

@@ -2,11 +2,11 @@
 
 A forked child contains only the thread that called `fork`. The work of all other threads is frozen in the child: a module stays
 half imported, or a lock of the C library, OpenSSL or stderr is held forever. So the client does predictable work, such as
-imports, before it starts its first thread. It wraps all other unsafe work in `delaying_forks`, and a fork waits for those blocks
-to end. This module uses no lock itself, because a child could inherit that lock while it is held.
+imports, before it starts the threads that need it. It wraps other unsafe work in `delaying_forks`, and a fork waits a limited
+time for those blocks to end. This module uses no lock itself, because a child could inherit that lock while it is held.
 
-At exit, Python stops daemon threads wherever they are. If a thread is in compiled code, such as pydantic's, the process crashes.
-So the exit waits for the same blocks.
+At exit, Python stops daemon threads wherever they are. If a thread is in compiled code, such as pydantic's, the process can
+crash. So the exit waits for the same blocks.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from functools import cache
 from importlib import import_module
 from time import monotonic, sleep
 
-#: How long a fork waits for a DNS lookup or a TLS handshake in another thread. If either takes longer, it is waiting for the
-#: network and holds no lock, so forking is safe.
+#: How long a fork waits for a DNS lookup or a TLS handshake in another thread. If either takes longer, it is assumed to be
+#: waiting for the network and to hold no lock, so that forking is safe.
 NETWORK_SECONDS = 1.0
 #: How long a fork waits by default for a `delaying_forks` block, which may run application code. This is also the limit on the
 #: total wait of one fork.
@@ -33,8 +33,8 @@ _CALLBACK_SECONDS = 2.0
 _LOOK_SECONDS = 0.001
 #: A placeholder thread id that no real thread has.
 _NO_THREAD = 0
-#: The modules to import before the first background thread starts: `logging`, and the modules that it imports lazily when it
-#: first formats a traceback.
+#: The modules that `prepare_for_threads` imports: `logging`, and the modules that `logging` imports lazily when it first formats
+#: a traceback.
 _MODULES = ["logging", "ast", "tokenize", "unicodedata"]
 if sys.version_info >= (3, 13):
     _MODULES.append("_suggestions")
@@ -45,14 +45,14 @@ if sys.version_info >= (3, 15):
 #: time in seconds that a fork waits for that work.
 _work: dict[object, tuple[int, float, float]] = {}
 _forking_threads: set[int] = set()
-#: The thread that is shutting the interpreter down. Once it is in this set, other threads block before they begin new work in
-#: `delaying_forks`.
+#: The thread that is shutting the interpreter down. Once it is in this set, other threads wait before they enter a
+#: `delaying_forks` block, unless they are already inside one.
 _exiting_threads: set[int] = set()
 
 
 @cache
 def prepare_for_threads() -> None:
-    """Import the modules that background threads need, before the first such thread starts.
+    """Import the modules that background tasks need, before the first thread for such a task starts.
 
     A fork during an import in another thread would leave the module half imported in the child. `delaying_forks` cannot prevent
     that under uWSGI, which forks without running Python's fork hooks.

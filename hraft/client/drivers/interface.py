@@ -1,8 +1,8 @@
 """The I/O interface of the client.
 
-The client's logic is written once, as coroutines that await only the methods of a `Driver`. So that logic does not depend on a
-Twisted reactor or an asyncio event loop. There are three drivers: `asyncio`, `twisted` and `blocking`. The methods of the
-`blocking` driver block the calling thread, so with that driver the coroutines never suspend.
+The client's logic is written once, as coroutines that do their I/O and their waiting through a `Driver`. So that logic does not
+depend on a Twisted reactor or an asyncio event loop. This package has three drivers: `asyncio`, `twisted` and `blocking`. The
+methods of the `blocking` driver block the calling thread, so with that driver the coroutines never suspend.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ CONNECT_TIMEOUT_SECONDS = 3.0
 #: How long the client keeps an idle connection for reuse. This is well below the node's own idle timeout, so that the client does
 #: not send a request on a connection that the node is closing.
 IDLE_SECONDS = limits.IDLE_CONNECTION_TIMEOUT_SECONDS / 2
-#: The longest timeout that is passed to the operating system, which does not accept infinite timeouts. A longer wait is split
+#: The longest timeout that is passed to the operating system, which does not accept infinite timeouts. A longer pause is split
 #: into several waits.
 LONGEST_WAIT_SECONDS = 86_400.0
 #: A request with this header opens a new connection, unless the application has supplied its own HTTP client. Watches use the
@@ -44,7 +44,7 @@ monotonic_seconds: Callable[[], float] = (
 class NoResponse(ClientError):
     """A request did not get a complete response.
 
-    `has_timed_out` is True if the node was unresponsive, and False if the connection was lost or refused.
+    `has_timed_out` is True after a timeout, and False after other failures, such as a lost or refused connection.
     """
 
     def __init__(self, reason: str, has_timed_out: bool = False) -> None:
@@ -97,7 +97,8 @@ class Latch(Protocol):
     def set(self) -> None:
         """Set the flag. The waiting tasks resume later, and not from within this call.
 
-        The exception is the Twisted driver with a test stub and no running reactor, which may resume them at once.
+        The exception is the Twisted driver with an HTTP client from the application, such as a test stub. If no reactor is
+        running, that driver may resume the tasks at once.
         """
 
     async def wait(self, timeout_seconds: float) -> None:
@@ -156,7 +157,7 @@ class Driver(Protocol):
         """
 
     def random(self) -> float:
-        """Return a random number in [0, 1). It is used as jitter, so that many clients do not retry at the same time."""
+        """Return a random number in [0, 1), for example as jitter, so that many clients do not retry at the same time."""
 
     def latch(self) -> Latch:
         """Return a new latch."""
@@ -164,7 +165,7 @@ class Driver(Protocol):
     def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
         """Schedule a background task, and return without waiting for it to begin.
 
-        `close` stops the task, except in the blocking driver, whose threads must return by themselves.
+        `close` stops a running task, except in the blocking driver, whose threads must return by themselves.
 
         Raises NoThread if the driver needs a thread for the task and cannot start one.
         """
@@ -181,8 +182,8 @@ class Driver(Protocol):
     def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
         """Call `work` so that no exception from the application, such as one from a signal handler, can interrupt it.
 
-        If the driver uses another thread for this, wait at most `timeout_seconds` for `work` to finish. If that thread cannot be
-        started, `work` runs unprotected in the calling thread.
+        The blocking driver uses another thread for this, and waits at most `timeout_seconds` for `work` to finish. If that thread
+        cannot be started, `work` runs unprotected in the calling thread. The other drivers simply call `work`.
         """
 
     async def in_thread(self, work: Callable[[], T]) -> T:
@@ -210,18 +211,19 @@ class Driver(Protocol):
 
         Raises NotSent or ResponseLost if the request fails or times out, or if `scope` ends first.
 
-        `patience` is called at the timeout, and can extend the wait. It applies to the two waits that a busy node can prolong:
-        the TLS handshake, and the wait for the response.
+        `patience` is called at the timeout, and can extend the wait. It applies at least to the two waits that a busy node can
+        prolong: the TLS handshake, and the wait for the response.
         """
 
     def close_idle_connections(self, url: str | None = None) -> None:
         """Close the idle connections to the address of `url`, or to all addresses if `url` is None.
 
-        The next request then resolves the host name again, and opens a new connection.
+        The next request then normally resolves the host name again, and opens a new connection. This method does nothing if the
+        application has supplied its own HTTP client.
         """
 
     async def close(self) -> None:
-        """Close all connections, and stop the background tasks unless they are threads."""
+        """Close the driver's own connections, and stop the running background tasks unless they are threads."""
 
 
 #: Failure reasons for error messages. Each driver's HTTP library words them differently, so all drivers use these texts.

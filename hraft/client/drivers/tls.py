@@ -16,9 +16,9 @@ from hraft.net.secrets import stamp_of_file
 
 #: What error messages call the certificate file, the key file and the CA file.
 LABELS = ("cert", "key", "cacert")
-#: Whether the client should offer only the P-256 curve. With Debian's OpenSSL 3.0, a handshake with the default curve, X25519,
-#: can cost the client three times as much. Python can offer either one curve or all of them. Later OpenSSL versions keep their
-#: defaults, which are fast and include stronger key exchanges.
+#: Whether the client should at first offer only the P-256 curve. With Debian's OpenSSL 3.0, a handshake with the default curve,
+#: X25519, can cost the client three times as much. Python can offer either one curve or all of them. Later OpenSSL versions keep
+#: their defaults, which are fast and include stronger key exchanges.
 _HAS_SLOW_DEFAULT_CURVE = ssl.OPENSSL_VERSION.startswith("OpenSSL 3.0.")
 
 
@@ -50,7 +50,7 @@ class TlsFiles:
     def context(self) -> ssl.SSLContext:
         """Return the SSL context for a new connection. Raises CertificateUnusable.
 
-        If the files have changed and cannot be loaded, return the previous context. This happens during a certificate renewal,
+        If the files have changed and cannot be loaded, return the previous context. This can happen during a certificate renewal,
         because a certificate and its key are seldom replaced at the same moment.
         """
         has_one_curve = self._has_one_curve
@@ -96,10 +96,10 @@ class TlsFiles:
             return _context(authorities, chain, key)
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError.
             unusable = CertificateUnusable(f"cacert {self.cacert}, cert {self.cert}, key {self.key}: {error}")
-            if find_spec("cryptography") is None:  # A client-only installation lacks this package.
+            if find_spec("cryptography") is None:  # A client-only installation may lack this package.
                 raise unusable from error
-            # Try again with `cryptography`, which is slow to import and therefore only used after a failure. `load` either
-            # reports which file is wrong and why, or reorders a chain in which the key's certificate is not the first.
+            # Try again with `cryptography`, which is slow to import and therefore only used after a failure. `load` can report
+            # which file is wrong and why, or reorder a chain in which the key's certificate is not the first.
             from cryptography.hazmat.primitives.serialization import Encoding
 
             from hraft.net.certificates import CertificateFiles, load
@@ -133,7 +133,7 @@ def _context(authorities: str, chain: list[str], key: str) -> ssl.SSLContext:
 def _file(text: str) -> Iterator[str]:
     """Yield the path of a temporary file that contains `text`, because `ssl` reads certificates only from files.
 
-    On Linux, the file exists only in memory.
+    Where `os.memfd_create` is available, as it normally is on Linux, the file exists only in memory.
     """
     if hasattr(os, "memfd_create"):
         with open(os.memfd_create("hraft"), "w") as file:
