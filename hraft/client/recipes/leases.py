@@ -47,13 +47,13 @@ class LeaseHandle:
 
     @property
     def remaining_seconds(self) -> float:
-        """The time for which the lease will certainly last without another renewal."""
+        """The time for which the lease will certainly last without another renewal, unless it is revoked."""
         return self._keeper.remaining_seconds
 
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Call `callback` once when the lease is lost, or now if it is lost already. `revoke` does not count as a loss.
 
-        In a blocking client, the callback runs in one of the client's threads, unless the lease is lost already. If the callback
+        In a blocking client, a later loss normally runs the callback in one of the client's threads. If the callback
         is a coroutine function, it runs in the background. Exceptions raised by the callback are logged.
         """
         self._keeper.on_lost(callback)

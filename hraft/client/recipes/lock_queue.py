@@ -7,7 +7,7 @@ with the same prefix are ignored.
 Locks also exclude etcd clients that use the same name. A participant waits until all older keys of etcd clients are gone (see
 `etcd_entries`), provided that it may read them. An etcd client waits for every older key below `name/`.
 
-The cost normally does not depend on the length of the queue (see `_RECENT_ENTRIES_COUNT` for the exception). A participant
+The cost normally does not depend on the length of the queue (see `_RECENT_ENTRIES_COUNT` for an exception). A participant
 watches only a few keys directly ahead of its own. It rereads only the key range that was in use when it joined, because no key
 can be added ahead of it later.
 """
@@ -85,8 +85,8 @@ def _etcd_entries(client: ScopedCalls, prefix: bytes) -> EtcdEntries | None:
 async def first_holder(client: ScopedCalls, prefix: bytes, queue: list[KeyValue]) -> LockHolder | None:
     """Return the holder of a lock, or None if the lock is free. `queue` has the keys of hraft clients, oldest first.
 
-    The holder is the first client in `queue`, unless an etcd client came earlier. An etcd client is only found if the logged-in
-    user may read its key.
+    The holder is the first client in `queue`, unless an etcd client came earlier. An etcd client is only found if `client` has
+    permission to read its key.
     """
     if (etcd := _etcd_entries(client, prefix)) is not None:
         with suppress(Forbidden):
@@ -126,7 +126,7 @@ class QueueEntry:
 
     @property
     def must_wait(self) -> bool:
-        """Whether the last read of the queue has shown other participants that keep this one from holding the lock."""
+        """Whether enough of the watched keys remain to keep this participant from holding the lock."""
         return len(self._ahead) >= self._blocking_count
 
     async def join(self) -> Fence:

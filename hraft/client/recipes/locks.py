@@ -44,12 +44,12 @@ class LockHandle:
         A callback that is registered before `acquire` applies to every later acquisition. A callback that is registered after
         `acquire` applies only to the current acquisition. See also `Lease.on_lost`.
 
-        If an operator breaks the lock, the holder notices within a third of `ttl_seconds`.
+        If an operator breaks the lock, the holder normally notices within a third of `ttl_seconds`.
 
         Use the callback to stop work that is still running. The callback is not called if you call `release` before the client
         has noticed the loss. The client can notice a loss late, for example if the process was paused. To find out whether the
-        lock was held the whole time, use a `with` block, and pass `raise_if_lost` to `client.lock`. The end of the block then
-        checks for a loss, and also calls the callback if it finds one.
+        lock was held the whole time, use a `with` block, and pass `raise_if_lost` to `client.lock`. A block that ends without an
+        exception then checks for a loss, and also calls the callback if it finds one.
         """
         self._contender.on_lost(callback)
 
@@ -76,10 +76,10 @@ class Lock(LockHandle):
         """Wait for the lock, and return its fencing token.
 
         The default timeout is the one passed to `client.lock`. With a timeout of 0, acquire the lock only if it is free. The
-        timeout limits only the wait for other holders. If no node responds, the client's deadline applies.
+        timeout limits the wait for other holders. If no node responds, the client's deadline applies.
 
         Raises LockTimeout, LockLost or Closed. Raises Refused if other clients use the lock with a different limit. After a long
-        outage, raises Unavailable or OutcomeUnknown. After any error, the lock is not held, and you can retry the call.
+        outage, raises Unavailable or OutcomeUnknown. After any of these errors, the lock is not held, and you can retry the call.
         """
         return await self._contender.acquire(self._contender.new_scope(timeout_seconds))
 

@@ -44,8 +44,8 @@ _REFUSED_SECONDS = 60.0
 #: A value that is too large for a batch response has to be read a second time. Reads of such a key are then not batched for up to
 #: `_LARGE_VALUES_SECONDS`. Once there are `_LARGE_VALUES_COUNT` such keys, no reads are batched for the rest of that time.
 _LARGE_VALUES_SECONDS, _LARGE_VALUES_COUNT = 10.0, 32
-#: A batch that is still unsent after this time accepts no more requests. The call that should have sent it is gone, for example
-#: because the process has forked.
+#: A batch that is still unsent after this time accepts no more requests. The call that should have sent it is probably gone, for
+#: example because the process has forked.
 _OPEN_SECONDS = 0.5
 _PATHS = ("/v1/kv/", "/v1/increment/", "/v1/txn", "/v1/ttl/")
 
@@ -112,7 +112,7 @@ class _Batch:
         self.waiting: list[Latch] = []
         #: The request of each call in the batch.
         self.requests: dict[object, _Attempt] = {}
-        #: The response for each call. A call that has no entry when the batch ends sends its request on its own.
+        #: The response for each call. If the batch ends without an error, a call with no entry sends its request on its own.
         self.responses: dict[object, Response] = {}
         #: The error that every call in the batch raises, or None. The initial value applies if the sending task is stopped before
         #: it has a result.
@@ -149,7 +149,7 @@ class Batches:
         #: The `Caller` uses batching (`send`) only while more calls than this are in progress.
         self.batching_threshold: float = _ALONE_THREADS_COUNT if driver.is_blocking else _ALONE_COUNT
         self._open: dict[_Kind, _Batch] = {}
-        #: The addresses whose last batch has succeeded.
+        #: The addresses that are assumed to accept batches, because an earlier batch has succeeded.
         self._proven: set[str] = set()
         #: For an address that is not in `_proven`: the time until which batching is disabled. The key "" applies to all such
         #: addresses.
@@ -291,7 +291,7 @@ class Batches:
     def _note_failure(self, url: str) -> None:
         """Record that a batch sent to `url` has failed.
 
-        Unless the previous batch to `url` succeeded, the cause may be a proxy that drops batches. Other nodes may be behind
+        Unless `url` is in `_proven`, the cause may be a proxy that drops batches. Other nodes may be behind
         similar proxies, so batching is disabled for a while for all addresses that are not in `_proven`.
         """
         if url not in self._proven:
@@ -306,7 +306,7 @@ class Batches:
         if parts[0].is_renewal:
             request = replace(request, headers=(("Priority", "u=0"),), is_renewal=True)
             # A background scope gives the batch the same long timeouts and hedging (a duplicate request if it is late) as a
-            # single renewal.
+            # single background renewal.
             scope = scope.child(is_background=True)
         try:
             response = await self._exchange(url, request, max(silences), max(durations), scope)
@@ -321,7 +321,7 @@ class Batches:
         responses = {}
         for call, part in zip(requests, found, strict=True):
             # The credentials were revoked during the batch. Omit the response, so that the call resends its request on its own,
-            # which reloads the credentials.
+            # which reloads the credentials if they come from a file.
             if part.status == 401:
                 continue
             if part.status == 413 and not requests[call][0].is_write:

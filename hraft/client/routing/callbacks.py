@@ -16,7 +16,7 @@ from hraft.client.routing.scope import Scope
 
 
 def call_back(scope: Scope, callback: Callable[[], object], name: str) -> object:
-    """Call a callback and return its result. If it raises an exception, log that under `name` and return None."""
+    """Call a callback and return its result. If it raises an exception, pass that to `log_failure` and return None."""
     try:
         with delaying_exit():
             return callback()
@@ -26,7 +26,7 @@ def call_back(scope: Scope, callback: Callable[[], object], name: str) -> object
 
 
 async def finish_callback(scope: Scope, result: Awaitable[object], name: str) -> None:
-    """Await the result of an async callback, and log any exception. Run this in a task from `Driver.start_callback`."""
+    """Await an async callback's result, and pass an exception to `log_failure`. Run this in a `Driver.start_callback` task."""
     asyncio = sys.modules.get("asyncio")
     try:
         # If the callback has returned a task, shield it. That task may cancel all other tasks, including the one that runs this
