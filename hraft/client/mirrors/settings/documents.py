@@ -85,8 +85,8 @@ class ModelCache:
     def default(self, field: Field) -> object:
         """Return the default of a field, or MISSING if there is none.
 
-        A factory that is just the field's own class, as in `db: Db = field(default_factory=Db)`, sets no values, and also gives
-        MISSING. So does a pydantic factory that needs the other fields.
+        A factory that is just the field's own model class, as in `db: Db = field(default_factory=Db)`, sets no values, and also
+        gives MISSING. So does a pydantic factory that needs the other fields.
         """
         identity = id(field.default), id(field.default_factory), id(field.annotation)
         if identity not in self._defaults:
@@ -166,8 +166,8 @@ class Document:
     """Builds the nested dict for a model from its keys, and records how each key was used.
 
     `read` walks the model's fields recursively, parses each key according to its annotation, and stores the result in `content`.
-    Keys that match no declared field are added as `UndeclaredEntry` objects. The other attributes are used for retries, warnings
-    and error messages. Key names do not include the mirror's prefix.
+    Keys that match no declared field are normally added as `UndeclaredEntry` objects. The other attributes are used for retries,
+    warnings and error messages. Key names do not include the mirror's prefix.
 
     `Conversion` may build the document several times, and adjusts it with two arguments.
 
@@ -175,8 +175,8 @@ class Document:
     extra values as strings, and a required nested model without keys is left out if application code or an alias may fill it from
     undeclared keys. On the second try, those strings are parsed, and the nested model is built from its defaults.
 
-    `verdicts` maps an undeclared key either to AS_TEXT, which passes its value as a string, or to a warning, which leaves the key
-    out of the document.
+    `verdicts` maps an undeclared key either to AS_TEXT, which passes its numbers, booleans and null as strings, or to a warning,
+    which leaves the key out of the document.
     """
 
     def __init__(self, knowledge: ModelCache, second_tries: Collection[str], verdicts: Mapping[str, str]) -> None:
@@ -186,19 +186,20 @@ class Document:
         #: unions would otherwise multiply the work.
         self._choices: dict[tuple[int, str, type, str], tuple[Any, set[str]]] = {}
         self.content: object = None
-        #: The keys that were read into a declared field, or as an extra value. Unmatched keys go into `offers`.
+        #: The keys that were read into a declared field, or as an extra value. Unmatched keys normally go into `offers`.
         self.used: set[str] = set()
         #: The keys that were read as extra values of a pydantic model with `extra="allow"`.
         self.used_as_extra: set[str] = set()
-        #: Maps each key that has no effect to the key that takes precedence over it.
+        #: Maps each key that has no effect because another key takes precedence to that other key.
         self.hidden: dict[str, str] = {}
         #: The entries that match no declared field, but are passed to the model anyway, by their key.
         self.offers: dict[str, UndeclaredEntry] = {}
-        #: The entries inside the JSON value of a key that match no declared field.
+        #: The entries inside the JSON value of a key that match no declared field, unless their model has `extra="allow"`.
         self.offers_in_json: list[UndeclaredEntry] = []
         #: The chosen union members that have received undeclared keys and that pydantic validates, innermost first.
         self.members: list[Member] = []
-        #: Maps the key of each union field with nested keys to a pair: the union member that was chosen, and the nested keys.
+        #: For a union of several models or mappings that is read from nested keys, maps the key of the field to a pair: the union
+        #: member that was chosen, and the nested keys.
         self.union_choices: dict[str, tuple[Any, Values]] = {}
         #: Warnings about keys whose value may be lost, by key. Each is a format string with {} in place of the key.
         self.remarks: dict[str, str] = {}
@@ -218,9 +219,10 @@ class Document:
         self.kept_as_text: set[str] = set()
         #: Keys that were parsed, although their field would also accept the unparsed string.
         self.not_kept_as_text: set[str] = set()
-        #: Keys that were read as strings because their field accepts nothing else.
+        #: Keys that were read as strings because their field accepts nothing else, except possibly None.
         self.only_text: set[str] = set()
-        #: Ambiguous keys: they match several of the models and mappings that their field allows, with different meanings.
+        #: Ambiguous keys, such as those that match several of the models and mappings that their field allows, with different
+        #: meanings.
         self.undecided: set[str] = set()
         #: The folders of the mappings that are declared as an `OrderedDict`.
         self.ordered: set[str] = set()
@@ -239,7 +241,7 @@ class Document:
         return self
 
     def keys_without_field(self, model: Any, values: Values) -> set[str]:
-        """Return the keys in `values` that would match no declared field if they were read as `model`."""
+        """Return the keys in `values` that `model` would read neither into a declared field nor as an extra value."""
         return values.keys() - Document(self._knowledge, (), {}).read(model, values).used
 
     # --- keys ------------------------------------------------------------------------------------
@@ -248,8 +250,8 @@ class Document:
         """Return the value of one field for the document, or MISSING if no key sets it.
 
         `own` is the value of the field's own key, such as `db`, or None. `below` has the nested keys, such as `db/port`. For a
-        model or a mapping, the nested keys take precedence over `own` if `own` is a JSON object or null. Any other `own` hides
-        the nested keys.
+        model or a mapping, the nested keys take precedence over `own` if `own` is parsed as a dict or as None. Any other value in
+        the field's own key hides the nested keys.
 
         `in_json` is the value for this field in the JSON of a parent key. `own` replaces that value completely, whereas the
         nested keys replace only parts of it.
@@ -305,7 +307,7 @@ class Document:
             self.not_kept_as_text.add(key)
 
     def _choose(self, containers: list[Any], folder: str, values: Values, place: _Place, given: Mapping[str, object]) -> Any:
-        """Choose the union member for these keys: the member that the tag names, or else the first that uses the most keys."""
+        """Choose the union member that the tag names, or else normally the first member that uses the most keys."""
 
         def tag(name: str, spelling: ValueParser) -> object:
             return spelling.read(values[name]) if name in values else given.get(name, MISSING)
@@ -342,8 +344,8 @@ class Document:
             chosen = next(
                 (container for container, trial in tied if not trial._is_refused_by(_of_pydantic(container, place))), chosen
             )
-        # The `respellable` keys, such as durations, always count as ambiguous. If pydantic cannot parse such a string, it
-        # silently chooses another member of the union, and reports no error.
+        # The `respellable` keys, such as durations, always count as ambiguous. If pydantic cannot parse such a string, it may
+        # silently choose another member of the union, and report no error.
         return chosen, best.used if is_undecided else best.respellable
 
     def _is_refused_by(self, model: Any) -> bool:
@@ -379,7 +381,7 @@ class Document:
     ) -> dict[str, object]:
         """Build the dict for a model or a mapping from the keys in its folder.
 
-        `given` is the JSON object that is stored in the model's or mapping's own key. The keys in the folder override it.
+        `given` is the JSON object for the model or mapping, from its own key or a parent key. The keys in the folder override it.
         """
         document = self._adjusted_entries(container, place, given)
         if has_fields(container):
@@ -415,7 +417,7 @@ class Document:
             item = self._value(spelling, entry, values.get(name), below, given.get(name, MISSING))
             if item is MISSING:
                 continue
-            # If the mapping's own JSON already has a nested dict `a`, the key `a/b` sets `b` inside that dict.
+            # If the JSON of a mapping of `Any` already has a nested dict `a`, the key `a/b` sets `b` inside that dict.
             table, path = document, name.split("/") if name.partition("/")[0] in tables and name not in document else [name]
             while len(path) > 1 and "/".join(path) not in table and isinstance(inner := table.setdefault(path[0], {}), dict):
                 table, path = inner, path[1:]
@@ -539,7 +541,7 @@ class Document:
         read, hidden = set[str](), dict[str, str]()
         for field in fields:
             present = [key_of(path) for path in field.lookups if value_at(document, names_of(path)) is not MISSING]
-            # A `BaseSettings` also accepts names that differ in case, so ask it which name it prefers.
+            # A `BaseSettings` may also accept names that differ in case, so ask it which name it prefers.
             names = tuple(name for name in document if name in field.names)
             if len(names) > max(1, len(present)) and (preferred := self._knowledge.preferred_variant(model, names)):
                 present = [preferred, *(name for name in names if name != preferred)]
@@ -554,8 +556,8 @@ class Document:
     ) -> set[str]:
         """Add the keys in `folder` that match no declared field to `document`. Return the names of the added entries.
 
-        Options of `BaseSettings`, keys that the model is known to reject, and keys below a declared field that already has a
-        value are left out.
+        Some keys are left out, such as options of `BaseSettings`, keys that the model is known to reject, and keys below a
+        declared field that already has a value.
         """
         declared, starts = self._knowledge.names(model)
         # Extra values (`extra="allow"`) are passed as strings, unless the model fills a field from a key with a different name.

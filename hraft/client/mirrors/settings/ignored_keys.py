@@ -31,7 +31,7 @@ _NOT_IN_MEMBER = (
 
 
 class IgnoredKeys:
-    """Tracks the ignored keys that a mirror has reported, so that it reports each key only once.
+    """Tracks the ignored keys that a mirror has reported, so that it does not report them again after each change.
 
     Key names are stored without the mirror's prefix.
     """
@@ -125,7 +125,8 @@ class IgnoredKeys:
 def unused_keys(document: Document, values: Values) -> set[str]:
     """Return the keys that match no declared field, or that another key overrides.
 
-    The empty keys that Consul creates for folders are not included.
+    Keys that were read as extra values (`Document.used_as_extra`) count as matched. The empty keys that Consul creates for
+    folders are not included.
     """
     unused = (values.keys() - document.used) | (document.hidden.keys() & values.keys())
     return {name for name in unused if values[name] or (name and not name.endswith("/"))}

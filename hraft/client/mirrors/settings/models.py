@@ -229,8 +229,8 @@ def alias_tables(model: Any) -> tuple[Field, ...]:
     For `wait: timedelta` with `AliasPath("db", "timeout")`, the result is a field `db`, whose annotation is a TypedDict with the
     field `timeout: timedelta`. So the key `db/timeout` is parsed by its declared type, as in a nested model.
 
-    A field is skipped if application code, such as a validator, gets its raw input, because that code may accept types other than
-    the annotation. The keys of such a field are treated as undeclared (see `UndeclaredEntry`).
+    A field is skipped if it has application code, such as a field validator, that gets its raw input, because that code may
+    accept types other than the annotation. The keys of such a field are treated as undeclared (see `UndeclaredEntry`).
     """
     declared = {name for field in fields_of(model) for name in field.names}
     tables: dict[str, list[tuple[AliasPath, Any]]] = {}
@@ -245,7 +245,10 @@ def alias_tables(model: Any) -> tuple[Field, ...]:
 
 
 def _has_input_validator(model: Any, field: Field) -> bool:
-    """Return whether application code gets the raw value of a pydantic field, or a part of it, before pydantic converts it."""
+    """Return whether application code gets the raw value of a pydantic field, or a part of it, before pydantic converts it.
+
+    Code that gets the whole input of `model`, such as a model validator, does not count.
+    """
     decorators = (each.info for each in class_of(model).__pydantic_decorators__.field_validators.values())
     if any(each.mode != "after" and {field.attribute, "*"}.intersection(each.fields) for each in decorators):
         return True
@@ -438,7 +441,7 @@ def as_pydantic(model: Any) -> Any:
 
 
 def _validated(model: Any, document: object) -> Any:
-    """Validate with pydantic. Strict mode is turned off even for a strict model, because the stored values are strings."""
+    """Validate with pydantic. Where possible, turn off a model's strict mode, because the stored values are strings."""
     document = copied(document)  # Validators may mutate their input, and the document may be converted again.
     if is_settings(model) and not model.__pydantic_custom_init__ and isinstance(document, dict):
         # Call the constructor: in pydantic-settings 2.6.0, `validate_python` does not read the sources, such as the environment.
@@ -447,7 +450,7 @@ def _validated(model: Any, document: object) -> Any:
 
 
 def copied(document: Any) -> Any:
-    """Copy the dicts and lists of a document recursively. The other values are shared."""
+    """Copy the plain dicts and lists of a document recursively. The other values are shared."""
     if type(document) is dict:
         return {name: copied(item) if type(item) in (dict, list) else item for name, item in document.items()}
     return [copied(item) for item in document] if type(document) is list else document

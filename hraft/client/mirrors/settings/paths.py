@@ -50,7 +50,7 @@ def field_at(instance: object, path: Path) -> object:
         kind: Any = type(instance)
         if is_model(kind):
             attributes = {each: field.attribute for field in fields_of(kind) for each in field.names}
-            if name not in attributes and is_settings(kind):  # A `BaseSettings` matches names case-insensitively.
+            if name not in attributes and is_settings(kind):  # A `BaseSettings` may match names case-insensitively.
                 name, attributes = name.lower(), {each.lower(): attribute for each, attribute in attributes.items()}
             instance = getattr(instance, attributes.get(name, name), MISSING)
         elif isinstance(instance, Mapping) and name in instance:
