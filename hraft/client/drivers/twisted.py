@@ -361,7 +361,7 @@ def _kind_of(error: BaseException | None) -> type[NoResponse]:
 
 
 def _describe(error: BaseException | None) -> str:
-    """Return why a request failed, in the same wording that `hraft.client.drivers.interface.reason_of` uses."""
+    """Return why a request failed, in the style of `hraft.client.drivers.interface.reason_of`."""
     causes = [failure.value for failure in getattr(error, "reasons", ())]
     if causes:
         return "; ".join(map(_describe, causes))

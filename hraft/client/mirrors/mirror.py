@@ -21,7 +21,7 @@ F = TypeVar("F", bound=Synchronizer)
 class SynchronizerSlot(Generic[F]):
     """Holds the current `Synchronizer` of a mirror, which is the object that keeps the mirror's keys up to date.
 
-    The synchronizer is replaced after a fork, and by the pytest plugin. Thanks to this indirection, the application can keep
+    The synchronizer may be replaced after a fork, or by the pytest plugin. Thanks to this indirection, the application can keep
     using the same mirror object.
     """
 
@@ -119,7 +119,7 @@ class SettingsHandle(MirrorHandle[TypedSynchronizer[T]]):
     def value(self) -> T:
         """The latest settings that passed validation, as an instance of the model.
 
-        Each change replaces the instance. To read several settings from the same state, keep the instance in a variable.
+        A valid change replaces the instance. To read several settings from the same state, keep the instance in a variable.
 
         Raises InvalidSettings if no state has passed validation yet.
         """
@@ -183,14 +183,14 @@ class Mirror(_AsyncMirror[Synchronizer], KeysHandle):
 
 
 class TypedMirror(_AsyncMirror[TypedSynchronizer[T]], SettingsHandle[T]):
-    """Live settings: an instance of your model class that is built from all keys with a given prefix.
+    """Live settings: an instance of your model class that is built from the keys with a given prefix.
 
         async with client.mirror("web/", model=Settings) as settings:
             settings.value.page_size  # the value of web/page_size
 
-    If the keys in the store fail the model's validation, `value` keeps the last valid state. `on_change` receives the invalid
-    changes later, together with the changes that make the state valid again. If changes arrive faster than the mirror can process
-    them, it skips to the latest valid state that it has received.
+    If the keys in the store fail the model's validation, `value` keeps the last valid state. When the keys are valid again,
+    `on_change` receives the net changes since that state. If changes arrive faster than the mirror can process them, it skips
+    ahead, normally to the latest valid state that it has received.
     """
 
     def __init__(

@@ -8,7 +8,7 @@ from hraft.client.routing.scope import Scope
 
 _MANY_MIRRORS_COUNT = 20
 
-#: The key prefix of each mirror that has started, keyed by a weak reference to the mirror's scope.
+#: The key prefix of each mirror that `add` has counted, keyed by a weak reference to the mirror's scope.
 _prefixes: dict[ref[Scope], str] = {}
 _reported_prefixes: set[str] = set()
 

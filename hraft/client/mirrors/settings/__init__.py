@@ -7,9 +7,9 @@ package only builds a document from the keys, which is a nested dict like a pars
 environment variables are left to msgspec or pydantic.
 
 **The model gets every key**, except for the keys of locks, elections and jobs. hraft inspects the fields of the model to convert
-strings and to write warnings, and never to drop a value that the model could use. An undeclared key is left out if the model
-cannot accept it, if a parent key already has a value that it cannot be nested in, or if it names an option of `BaseSettings`,
-such as `_env_file`. The empty keys that Consul creates for folders are skipped.
+strings and to write warnings, and never to drop a value that the model could use. A key is left out if it is undeclared and the
+model cannot accept it, if a parent key already has a value that it cannot be nested in, or if it names an option of
+`BaseSettings`, such as `_env_file`. The empty keys that Consul creates for folders are skipped.
 
 The modules are:
 

@@ -80,7 +80,7 @@ class Conversion:
 
         Return the errors from validating each union member in `document.members` on its own.
         """
-        # First validate on its own each chosen union member that has undeclared keys, to remove the keys that it rejects as
+        # First validate on its own each union member in `document.members`, to remove the undeclared keys that it rejects as
         # extra. Within the union, such a key would make pydantic choose a different member.
         judged: set[str] = set()
         of_members: list[Mismatch] = []
@@ -128,7 +128,7 @@ class Conversion:
         return keys | {key for key, lower in texts if f"{lower}/" in above or not places.isdisjoint(folders_of(lower))}
 
     def _take_if_better(self, other: Conversion) -> None:
-        """Adopt the result of `other` if the model's declared fields depend on the types of the extra values.
+        """Adopt the result of `other` if validation or the model's declared fields depend on the types of the extra values.
 
         This conversion has passed the extra values (pydantic's `extra="allow"`) as strings. `other` has passed them with guessed
         types and as nested dicts.
@@ -172,7 +172,7 @@ class Conversion:
         """Give undeclared values their guessed types again, except where the model accepts only the string.
 
         Without this step, one value that must be a string would also turn every None into "null". The values that must stay
-        strings are found by bisection.
+        strings are found by bisection. Those that are still undecided after `_TRIALS_COUNT` conversions also stay strings.
         """
         leaves = [leaf for offer in offers for leaf in offer.leaves() or [offer] if isinstance(leaf.table.get(leaf.name), str)]
         nulls, others = [leaf for leaf in leaves if leaf.is_null], [leaf for leaf in leaves if not leaf.is_null]
@@ -231,8 +231,8 @@ class Conversion:
     def _blame(self, wrong: Iterable[Mismatch], offers: Iterable[UndeclaredEntry]) -> None:
         """Record in `blamed` which of these undeclared keys have caused each error.
 
-        An error is attributed to the keys in the nearest model at or above the error's path. If there is no such model, it is
-        attributed to all the keys.
+        An error is attributed to the keys in the nearest model, at or above the error's path, that has any of these keys. If
+        there is no such model, it is attributed to all the keys.
         """
         keys: dict[str, list[str]] = {}
         for offer in offers:
