@@ -1,9 +1,9 @@
 """Classifies responses: was a write executed, not executed, or is its outcome unknown? This module does no I/O.
 
-The outcome of an attempt is unknown if no response arrives, or after a 408 or 5xx response whose body (the problem document) does
-not report the write as not done. Such a write is retried only if a retry is harmless. **After an unknown outcome, only a response
-that has passed through the client's session is conclusive**, because the session deduplicates the attempts. Any other rejection
-applies only to the retry, and the earlier attempt may still have been executed.
+The outcome of an attempt is unknown if the request was sent but no response arrives, or after a 408 or 5xx response whose body
+(the problem document) does not report the write as not done. Such a write is retried only if a retry is harmless. **After an
+unknown outcome, only a success, or an error that has passed through the client's session, is conclusive.** The session
+deduplicates the attempts. Any other rejection applies only to the retry, and the earlier attempt may still have been executed.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ class Verdict(Enum):
     REDIRECT = auto()
     #: The request was not executed. A retry may succeed.
     RETRY = auto()
-    #: The request may have been executed. A write without an Idempotency-Key must not be retried.
+    #: The request may have been executed. A write must not be retried unless that is harmless, as with an Idempotency-Key.
     UNKNOWN = auto()
 
 
-#: The error codes that result from applying a write of keys or leases to the store. The cluster records such an error in the
-#: client's session, and returns it again for each retry of the write.
+#: Error codes that result from applying a write of keys or leases to the store. The cluster records such an error in the client's
+#: session, and returns it again for a retry of the write.
 _RESULTS_OF_THE_STORE = frozenset(
     {"condition_failed", "key_not_found", "lease_not_found", "not_a_number"}
     | {"result_too_large", "too_many_keys", "too_many_leases"}

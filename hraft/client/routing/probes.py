@@ -1,12 +1,12 @@
 """Distinguishes a slow node from an unresponsive node, so that retries do not add to an overload.
 
-When a response is late, the attempt stays open, and the client sends a *probe*, a very cheap health check, to another node. The
-attempt is abandoned only if the probed node responds first, although the probe was sent later. If all nodes are slow, no
-connection is closed and no request is retried. Concurrent calls share their probes, and the next attempt reuses the probe's
-connection.
+When a response is late, the attempt stays open, and the client sends a *probe*, a very cheap health check, to another node.
+Normally, the attempt is abandoned early only if the probed node responds first, although the probe was sent later. If all nodes
+are slow, the attempt keeps waiting until its deadline, instead of closing its connection and retrying. Concurrent calls share
+their probes, and the next attempt reuses the probe's connection.
 
-Opening a connection for a probe also puts load on a node. So after signs of an overload, the first probe is delayed until half of
-the attempt's time has passed.
+Opening a connection for a probe also puts load on a node. So after signs of an overload, the first probe is normally delayed
+until half of the attempt's time has passed.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from hraft.client.wire.messages import Request
 
 ANONYMOUS = {"User-Agent": "hraft-client"}
 PROBE_PATH = "/readyz/quorum"
-#: Probes have the lowest priority, so that a node at its connection limit rejects a probe just as it would reject the call.
+#: Probes have the lowest priority, so that a node at its connection limit rejects a probe as it would reject an ordinary call.
 _PROBE_HEADERS = {**ANONYMOUS, "Priority": "u=7"}
 #: The maximum number of probes for one attempt, not counting refused probes. Several are needed because, behind a load balancer,
 #: the first probes may reach the same unresponsive node as the attempt.
@@ -48,8 +48,8 @@ _WATCH_SECONDS = 3.0
 BUSY_SECONDS, _LAGS_COUNT = 0.1, 8
 #: The shortest and the longest interval at which a late attempt polls the results of its probes.
 _FIRST_LOOK_SECONDS, _LAST_LOOK_SECONDS = 0.02, 0.5
-#: For a hedged request, such as a lease renewal, the polling interval is at most this fraction of the remaining time. A longer
-#: interval could leave too little time to send the duplicate request.
+#: For a hedged request, such as a lease renewal, the polling interval is limited to this fraction of the remaining time, down to
+#: `_FIRST_LOOK_SECONDS`. A longer interval could leave too little time to send the duplicate request.
 _LOOK_SHARE = 0.07
 
 
@@ -69,7 +69,7 @@ class Probes:
     """Sends a client's health probes, and tracks which nodes respond. Probes carry no credentials."""
 
     def __init__(self, scope: Scope, endpoints: EndpointList, on_late: Callable[[str, float], None]) -> None:
-        """`on_late(url, seconds)` is called for each attempt whose response has not arrived from `url` after `seconds`."""
+        """`on_late(url, seconds)` is called to report that a response has not arrived from `url` after `seconds`."""
         self.on_late = on_late
         self.scope = scope
         self.endpoints = endpoints
@@ -77,8 +77,8 @@ class Probes:
         self._latest: dict[str, _Probe] = {}
         #: When each address has last responded to a regular request, as opposed to a probe.
         self.heard_at: dict[str, float] = {}
-        #: When each address has last responded over a reusable connection. Watches do not count, because each watch has a
-        #: connection of its own.
+        #: When each address has last responded to a regular request over a reusable connection. Watches do not count, because
+        #: each watch has a connection of its own.
         self.connection_kept_at: dict[str, float] = {}
         self._checked_at: dict[str, float] = {}
         self.overloaded_until = -inf
@@ -200,8 +200,9 @@ class Wait:
     """Decides how long one attempt keeps waiting for the first byte of its response.
 
     The driver calls `more_seconds` when the response becomes late, and again after each extension. Each of these calls may send a
-    health probe, and checks the probes sent so far. The attempt is abandoned when a probe shows a more responsive node, when the
-    attempt's own node refuses a probe, when a duplicate of the request (the hedge) succeeds, or at the deadline.
+    health probe, and checks the probes sent so far. The main reasons to abandon the attempt are that a probe shows a more
+    responsive node, the attempt's own node refuses a probe, a duplicate of the request (the hedge) succeeds, or the deadline has
+    come.
     """
 
     __slots__ = (
@@ -259,7 +260,7 @@ class Wait:
             if probe.wins_at <= now or (probe.is_full and probe.url != self._url and self._takes_full_node(now)):
                 probes.endpoints.prefer(probe.url)
                 return 0.0
-            if probe.url == self._url and probe.is_refused:  # The attempt's own node now refuses connections.
+            if probe.url == self._url and probe.is_refused:  # The attempt's own node can no longer be reached.
                 return 0.0
         try:
             if lag_seconds < BUSY_SECONDS or now - self._probe_at > _LAGS_COUNT * lag_seconds:

@@ -4,9 +4,10 @@ The client owns the root scope. Each lease, lock acquisition, job, observer, wat
 
 1. Until a child scope gets its first response, its calls by default fail early when all endpoints refuse connections, because
    the endpoints may be wrong. After the first response, its calls keep retrying through an outage, until `Scope.timeout_at`.
+   A new child inherits this state from its parent.
 2. Ending a scope also ends its children, and interrupts their pauses and running requests.
-3. A scope ends with a reason, which is an exception. The first reason is kept, and all waiters in the scope get it as their
-   error.
+3. A scope ends with a reason, which is an exception. The first reason is kept, and the calls in the scope fail with it, or
+   with OutcomeUnknown if a write may have been executed.
 
 Any thread or signal handler can end a scope at any moment, so this module takes no locks.
 """
@@ -28,7 +29,7 @@ from hraft.client.routing.timeouts import pause_seconds
 #: By default, a call fails if all endpoints have refused connections for this long, which is enough for the restart of a node.
 CLIENT_REFUSED_SECONDS = 3.0
 
-# The reasons for which a scope can end. Only copies of these exceptions are raised, so that the shared instances never hold a
+# Common reasons for which a scope ends. Only copies of these exceptions are raised, so that the shared instances never hold a
 # traceback.
 CLOSED = Closed("the client was closed")
 FORKED = Closed("this object belongs to the parent process: create it again after the fork")
@@ -47,7 +48,7 @@ class Scope:
         self.driver = driver
         self.log = log
         self._parent = parent
-        #: The deadline for all calls in this scope, on the driver's clock.
+        #: The deadline for calls in this scope, on the driver's clock.
         self.deadline: float = parent.deadline if parent else inf
         #: When the application's timeout expires, for example that of a lock acquisition. After this time, calls stop waiting out
         #: an outage, and fail early if all endpoints refuse connections.
@@ -104,7 +105,7 @@ class Scope:
             self.discard(latch.set)
 
     def back_off(self, rounds_count: int) -> float:
-        """Return the backoff in seconds, with jitter, after `rounds_count` unsuccessful passes over the nodes."""
+        """Return the backoff in seconds, with jitter. `rounds_count` counts the unsuccessful passes before the latest one."""
         return pause_seconds(rounds_count, self.driver.random())
 
     # --- the end ---------------------------------------------------------------------------------

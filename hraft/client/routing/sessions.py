@@ -28,8 +28,8 @@ from hraft.client.routing.scope import Scope
 from hraft.client.wire.encoding import read_session
 from hraft.client.wire.messages import IDEMPOTENCY_KEY, Request, Response, error_from, problem_document
 
-#: A write fails after this many consecutive sessions have expired before it could be executed. That means that the cluster has
-#: more clients than it can keep sessions for.
+#: A write fails after this many consecutive sessions have expired before it could be executed. That normally means that the
+#: cluster has more clients than it can keep sessions for.
 _NEW_SESSIONS_COUNT = 3
 _EXPIRED = ("session_expired", "serial_expired", WRONG_CLUSTER)
 _NOTHING = b'{"compare":[],"then":[],"else":[]}'
@@ -89,7 +89,7 @@ class Sessions:
         """Send a write so that it takes effect at most once, even if it is retried. Raises the errors of `Caller.call`.
 
         If a new cluster has replaced the session's cluster, the write is sent to the new cluster, unless it contains lease ids or
-        revisions that were valid only in the old cluster.
+        revisions that were valid only in the old cluster, or may already have been executed there.
         """
         began_in, session, expired_count = self._caller.endpoints.cluster, self._session, 0
         try:
