@@ -54,7 +54,7 @@ CLIENT_LAST_TRY_SECONDS = 1.0
 CLIENT_CLUSTER_CHECK_SECONDS = 0.25
 #: The maximum size of a response. It leaves ample room for a 4 MiB page of keys in which every byte is escaped.
 CLIENT_ANSWER_BYTES = 64 * 1024 * 1024
-#: The error codes with which a node rejects a request without having verified its credentials. The request was not executed.
+#: The error codes with which a node rejects a request because it cannot verify credentials now. The request was not executed.
 _UNCHECKED_LOGINS = ("logins_busy", "too_many_logins")
 _HEADER = "X-Hraft-Cluster"
 #: The error codes of a node that has reached its limit of connections or watches.
@@ -130,7 +130,7 @@ class Caller:
 
         Raises Unavailable or OutcomeUnknown if there is no final response by the deadline. If `scope` (default: the client's root
         scope) ends first, the error with which it ended is raised, or OutcomeUnknown if a write may have been executed. Raises
-        Refused if the endpoints belong to two clusters, or if only clusters with outdated data respond.
+        Refused if only clusters with outdated data respond. Before the first write, the errors of `check_clusters` are raised.
         """
         call = _Call(self, request, self.deadline() if deadline is None else deadline, scope or self.scope)
         try:
@@ -159,13 +159,14 @@ class Caller:
     async def check_clusters(self, deadline: float, scope: Scope) -> None:
         """Check, before the first write, that all endpoints belong to the same cluster. Raises Refused if they do not.
 
-        Without this check, each new client would write to whichever cluster it happens to reach first.
+        Without this check, each new client would write to whichever cluster it happens to reach first. If a node rejects the
+        client's credentials, that error is raised.
 
         The check is best effort:
 
         - An endpoint that is down is skipped.
         - If an endpoint times out, the remaining endpoints are not checked, because the network may be slow.
-        - Endpoints that the first node lists as running cluster members are not contacted, which saves a connection to each.
+        - Endpoints that the first node lists as running members are normally not contacted, which saves a connection to each.
         """
         if self._has_checked_clusters:
             return
@@ -224,7 +225,7 @@ class Caller:
         return response
 
     def _with_members(self, response: Response) -> list[str]:
-        """Return the URL that sent this `/v1/cluster` response, and all endpoints that it lists as running members."""
+        """Return the URL that sent this `/v1/cluster` response, and, if its member list is trusted, the running endpoints."""
         with suppress(BadResponse):
             running = {
                 self.endpoints.safe_url(member.http_address, response.url)
@@ -271,7 +272,7 @@ class Caller:
         If the node rejects the credentials and the credentials file has changed, the request is resent once with the new
         credentials.
 
-        The request times out if nothing arrives for `silence_seconds` while other nodes are responsive, or after
+        The request times out if nothing arrives for `silence_seconds` while other nodes are responsive, and at the latest after
         `timeout_seconds` in total.
 
         Raises NotSent, ResponseLost or BadResponse. Raises `HedgeWon` if the request failed, but a duplicate that was sent in
@@ -295,11 +296,11 @@ class Caller:
         self, url: str, request: Request, credentials: Credentials | None, silence_seconds: float, deadline: float, scope: Scope
     ) -> Response:
         async def send_copy(url: str) -> Response:
-            # The duplicate request gets the full timeout, and may outlive the original attempt. Cancelling the duplicate would
-            # close its connection.
+            # The duplicate request gets a timeout of its own, and may outlive the original attempt. Cancelling the duplicate
+            # would close its connection.
             seconds = CLIENT_TIMEOUT_SECONDS
-            # A read has its key in the URL path. Send it through `key_paths`, which prevents a proxy at `url` from changing the
-            # key by normalizing the path.
+            # A read may have a key in its URL path. Send it through `key_paths`, which prevents a proxy at `url` from changing
+            # the key by normalizing the path.
             if request.is_hedged:
                 return await self.key_paths.send(url, replace(request, is_hedged=False), seconds, seconds, scope)
             return await self._exchange(url, request, credentials, seconds, self.driver.seconds() + seconds, scope)
@@ -337,8 +338,8 @@ class Caller:
         now = self.driver.seconds()
         until = deadline if scope.is_background else self.timeouts.abandon_time(now, deadline)
         wait = Wait(self.probes, url, now, silence_seconds, until, request, scope.is_background, hedge)
-        # The driver calls `patience` when the response is late, to ask how much longer to wait. If it is None, the driver limits
-        # the connection handshake with a short timeout of its own.
+        # The driver calls `patience` when the response is late, to ask how much longer to wait. If it is None, the driver may
+        # limit the connection handshake with a short timeout of its own.
         patience = wait.more_seconds if now + silence_seconds < until or scope.is_background else None
         if scope.is_background and request.is_streamed and self.probes.has_heard(url, now - _HEARD_SECONDS):
             # Give a background watch a long timeout if this node has responded recently. Failing over would gain nothing, because
@@ -375,8 +376,8 @@ class _Call:
     def __init__(self, caller: Caller, request: Request, deadline: float, scope: Scope) -> None:
         self._caller = caller
         self._driver = caller.driver
-        # Hedge a background read that has a deadline: send a duplicate if the response is late. A background attempt stays open
-        # until the deadline of its scope, so there would be no time left for a retry.
+        # Hedge a background read that has a deadline: send a duplicate if the response is late. A background attempt can stay
+        # open until the deadline of its scope, so there would be no time left for a retry.
         is_hedged = scope.is_background and scope.deadline < inf and request.method == "GET" and not request.is_streamed
         self._request = replace(request, is_hedged=True) if is_hedged else request
         self._started_at = caller.driver.seconds()
@@ -390,7 +391,8 @@ class _Call:
         #: connection and is retried at the same node also counts.
         self._silences: list[tuple[str, float, float]] = []
         #: The endpoints that have refused the connection since the last response from hraft, with the reasons. A response from a
-        #: server that is not hraft, or from a cluster with outdated data, also counts as a refusal.
+        #: server that is not hraft, or from a cluster with outdated data, also counts as a refusal. A request that was sent but
+        #: got no response clears all refusals.
         self._refusals: dict[str, str] = {}
         #: The URLs whose last response did not come from hraft, but from a proxy or some other server.
         self._strangers: set[str] = set()
@@ -478,7 +480,7 @@ class _Call:
 
     async def _read_members(self, response: Response) -> None:
         """Refresh the member list before the call returns, because the only known node may fail right afterwards."""
-        if response.status in (401, 403):  # A second request would count as another failed login.
+        if response.status in (401, 403):  # A second request could count as another failed login.
             return
         try:
             await self._caller.read_members(response.url, self._deadline, self._scope)
@@ -689,7 +691,7 @@ class _Call:
         """Classify a response from a cluster that may be missing writes of this client.
 
         If the cluster has reached the revision of the client's last write, the response is passed to `_judge`. If not, the node
-        is skipped.
+        is normally skipped.
 
         Return the verdict and the response that it applies to. That is `response`, unless the additional request for the
         cluster's revision has failed with 401.
@@ -872,7 +874,7 @@ class _Call:
 
     @property
     def _may_give_up(self) -> bool:
-        """Whether the call may fail before its deadline: every node has been tried, and no attempt has an unknown outcome."""
+        """Whether the call may give up although it could retry: every node has been tried, and no outcome is unknown."""
         return self._rounds_count > 0 and not self._has_unknown_outcome
 
     @property

@@ -6,8 +6,8 @@ is gone, because an election causes the same errors as a lost majority. So the c
 a majority.
 
 The check runs in the background, and always gives each node its full timeout. So a call with a short deadline cannot mistake a
-slow node for a lost node, and a later call can use the result. All nodes are asked at once, because none of them may be reachable
-from behind a load balancer, and their timeouts would then add up to more than the deadline of a call.
+slow node for a lost node, and a later call can use the result. All nodes are asked at once, because they may all be unreachable
+from behind a load balancer, and their timeouts could then add up to more than the deadline of a call.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class ClusterLoss:
         self._scope = scope
         self._endpoints = endpoints
         self._discover = discover
-        #: The id of the cluster that a check has found to be gone. `Caller` resets it whenever a node serves a request.
+        #: The id of the cluster that a check has found to be gone. `Caller` resets it whenever a call gets its final response.
         self.lost_cluster: str | None = None
         #: Set when the most recent check has finished.
         self._ended: Latch | None = None
@@ -40,7 +40,7 @@ class ClusterLoss:
         self._running_until = -inf
 
     async def is_lost(self, other_url: str, deadline: float, scope: Scope) -> bool:
-        """Return whether the client's cluster is known to be gone. Start a check if needed, and wait for it until `deadline`.
+        """Return whether the client's cluster is known to be gone. Start a check if needed; wait at most until `deadline`.
 
         `other_url` is the node that has responded from the related cluster. The check skips that node.
         """
@@ -80,7 +80,7 @@ def _has_majority(response: Response, cluster: str | None) -> bool:
     claim = problem_document(response).get("claim")
     if response.cluster != cluster or not isinstance(claim, dict):
         return False
-    # A node that is paused and not serving does not count. It has started with old data, and is waiting because another cluster
-    # has replaced its cluster.
+    # A node that is paused and not serving does not count. Typically, it has started with old data, and is waiting because
+    # another cluster has replaced its cluster.
     is_waiting = claim.get("is_paused") and not claim.get("is_serving")
     return bool(claim.get("has_leader") or claim.get("has_majority")) and not is_waiting

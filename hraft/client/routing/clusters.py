@@ -1,7 +1,7 @@
 """Decides whether lease ids, session ids and revisions from one cluster are valid in another.
 
-Every new cluster numbers its leases, sessions and revisions from the start. So a write names its target cluster, if the client
-has learned the cluster's id, and the nodes of any other cluster reject the write.
+A cluster that is created without data numbers its leases, sessions and revisions from the start. So a write names its target
+cluster, if the client has learned the cluster's id, and the nodes of any other cluster reject the write.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def has_same_ids(cluster: str | None, other: str | None) -> bool:
 
 
 def has_ids(request: Request) -> bool:
-    """Return whether a write contains a lease id, a session id or a revision, which tie it to its cluster."""
+    """Return whether a write appears to contain a lease id, a session id or a revision, which tie it to its cluster."""
     if any(name in (IDEMPOTENCY_KEY, "If-Match") for name, _ in request.headers) or "lease=" in request.query:
         return True
     if request.path == "/v1/txn":

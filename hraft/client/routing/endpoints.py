@@ -4,9 +4,9 @@
 cluster's member list.
 
 **Past failures only change the order. They never exclude an endpoint.** In each `Round` (one pass over the nodes), every endpoint
-gets the chance to forward the request to the leader, and at most one redirect is followed. An address is excluded only for
-safety: if it is a member that has not been verified to belong to this cluster, if it would downgrade HTTPS to HTTP, or if it
-would bypass a proxy or application that serves the API under a path.
+gets the chance to forward the request to the leader, and at most one redirect is followed. For safety, an address that a node
+reports is excluded if it would downgrade HTTPS to HTTP, or bypass a proxy or application that serves the API under a path.
+Likewise, a member is not used for failover until it has been verified to belong to this cluster.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from hraft.client.routing.urls import parse_endpoint
 from hraft.errors import BadAddress
 from hraft.net.addresses import check_no_user
 
-#: A client with a single endpoint reads the cluster's member list after its first call, and then at most once per this interval.
-#: It does not read the list if the endpoint's URL has a path.
+#: A client with a single endpoint reads the cluster's member list after its first call, and then at most once per this interval,
+#: unless it switches to another cluster. It does not read the list if the endpoint's URL has a path.
 CLIENT_MEMBERS_INTERVAL_SECONDS = 60.0
 #: The timeout for reading the member list, and for checking that a member belongs to the cluster. It is also the minimum interval
 #: between two checks of the same member.
@@ -54,7 +54,7 @@ class EndpointList:
 
     If only one endpoint is configured, the client fails over to the other members of the cluster while that endpoint is failing.
     A member's address may be reachable only from other nodes, or may lead to a different program on the client's network. So a
-    member is used only after it has responded with the id of this cluster.
+    member is used for failover only after it has responded with the id of this cluster.
 
     `seconds` is the clock. `chance` is a random number in [0, 1) that determines the order of the endpoints and members, so that
     clients spread over the nodes.
@@ -77,14 +77,14 @@ class EndpointList:
         #: The endpoints and members whose last request failed, oldest failure first. The value is True if the node was
         #: unresponsive.
         self._failures: dict[str, bool] = {}
-        #: Whether any node has ever served a request of this client, which proves that the configured endpoints are correct.
+        #: Whether any node has ever served a request of this client, which shows that at least one endpoint is correct.
         self.has_served = False
         self.leader: str | None = None
         self._redirects_paused_until = float("-inf")
         self._redirect_pause_seconds = REDIRECT_PAUSE_SECONDS
         #: The id of this client's cluster, as reported in the X-Hraft-Cluster header. None until a node has reported it.
         self.cluster: str | None = None
-        #: The cluster id that each configured endpoint has last reported.
+        #: The id of the cluster in which each configured endpoint was last seen.
         self._clusters: dict[str, str] = {}
         #: Maps the URL of each discovered member to the earliest time of its next check. Other threads may be iterating over the
         #: dict, so it is replaced, and not modified, when members are added or removed.
@@ -229,7 +229,7 @@ class EndpointList:
         return True
 
     def members_reported(self, addresses: Iterable[str], by: str) -> None:
-        """Replace the discovered members with the `addresses` that the node at the URL `by` has reported."""
+        """Replace the discovered members with the usable `addresses` that the node at the URL `by` has reported."""
         urls = [url for address in addresses if (url := self.safe_url(address, by)) and url not in self.urls]
         self._keep_members(list(_shuffled(tuple(urls[:CLIENT_MEMBERS_COUNT]), self._chance)))
 
@@ -265,7 +265,7 @@ class EndpointList:
 
     @property
     def reaches_members(self) -> bool:
-        """Whether at least one discovered member was reachable when it was last tried."""
+        """Whether at least one verified member was reachable when it was last tried."""
         return bool(self._checked)
 
 
@@ -287,9 +287,9 @@ class Round:
     `next` returns the node to try. Report the result with `served`, `failed`, `redirected` or `repeat` before calling `next`
     again.
 
-    A write starts at the last known leader. With `may_redirect`, the first node is asked to redirect to the leader, so that later
-    writes can go there directly. The order of the remaining nodes is recomputed at each step, so that a call benefits from the
-    failures that concurrent calls have seen.
+    A write starts at the last known leader. With `may_redirect`, and if `EndpointList.follows_leader` allows it, the first node
+    is asked to redirect to the leader, so that later writes can go there directly. The order of the remaining nodes is recomputed
+    at each step, so that a call benefits from the failures that concurrent calls have seen.
     """
 
     __slots__ = ("_endpoints", "_next", "_postponed", "_reported", "_tried", "_way")
@@ -302,9 +302,10 @@ class Round:
         #: The nodes already tried in this round. A node that has redirected at the client's request is removed again, because it
         #: can still forward the request.
         self._tried: set[str] = set()
-        #: The leader's URL from the redirect in this round, or None if there was no redirect.
+        #: The leader's URL from the redirect in this round, or None if there was no usable redirect.
         self._reported: str | None = None
-        #: Whether the redirect target is tried only after all other nodes.
+        #: Whether the redirect is not followed at once, because its target was already tried or redirects are paused. An untried
+        #: target keeps its place in the order of the nodes, or comes last if it has no place there.
         self._postponed = False
 
     def next(self) -> Route | None:
