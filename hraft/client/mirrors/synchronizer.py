@@ -45,8 +45,7 @@ if TYPE_CHECKING:
 #: The pause before a mirror retries after an unexpected error, or after the cluster has refused its request. Only an operator can
 #: fix a refusal, so the pause is long.
 MIRROR_REFUSED_SECONDS = 10.0
-#: At startup, a mirror with a cache file waits at most this long for a node. Then it starts with the cached keys, if they are
-#: usable.
+#: At startup, a mirror with a usable cache file waits at most this long for a node. Then it starts with the cached keys.
 CACHE_START_SECONDS = 3.0
 #: How long a cache write waits for the lock that is held while the mirror's keys are updated. The timeout prevents a deadlock: a
 #: model's validator runs under that lock and may close its mirror, which writes the cache.
@@ -63,8 +62,8 @@ _CONTINUED_WITHOUT_FAILURE_SECONDS = 5.0
 #: The delay before a mirror restarts its background task after a cancellation. An event loop that is shutting down cancels all
 #: tasks, and the delay keeps it from getting a new task.
 _RESTART_SECONDS = 1.0
-#: If a mirror has more keys than this, `sync` first fetches the store's revision, and only reads the keys if the mirror is not up
-#: to date.
+#: If a mirror has more keys than this, `sync` normally fetches the store's revision first, and only reads the keys if the mirror
+#: is not up to date.
 _FEW_KEYS_COUNT = 100
 NOT_BEGUN = "the mirror has not been started: use it within `async with client.mirror(...) as ...:`"
 
@@ -117,8 +116,8 @@ class Synchronizer:
         #: `has_side_effects` is whether the mirror has an effect even if the application never reads it: it calls `on_change`, or
         #: it writes a cache file.
         self.has_callback, self.has_side_effects = on_change is not None, on_change is not None or cache is not None
-        #: The local copy of the keys, or None before the mirror has started. A revision that changes several keys replaces the
-        #: whole dict, so that no reader sees only some of the changes.
+        #: The local copy of the keys, or None until the mirror has its first content. A revision that changes several keys
+        #: replaces the whole dict, so that no reader sees only some of the changes.
         self.pairs: Pairs | None = None
         self._revision = 0
         self._cluster: str | None = None
@@ -127,21 +126,21 @@ class Synchronizer:
         self._confirmed_at = float("-inf")
         self._watch: WatchStream | None = None
         #: One token for each background task that has begun to run `_keep_following`. Only the first task follows the changes.
-        #: The others exit at once.
+        #: The others exit at once. The list is cleared before a restart.
         self.task_tokens: list[object] = []
         #: Set when the first attempt to load the keys has ended: they came from a node or the cache file, the cluster refused the
-        #: request, or the mirror was closed.
+        #: request or sent a bad response, or the mirror was closed.
         self.attempted = self._driver.latch()
         #: The latest `Refused` or `BadResponse` error that kept the background task or a polling read from updating the mirror,
         #: if any. A later success does not clear it.
         self.refusal: ClientError | None = None
-        #: Protects the copy of the keys, which `sync` changes from another thread. While this lock is held, nothing is awaited
-        #: and no signal handler runs.
+        #: Protects the copy of the keys, which `sync` changes from another thread. Nothing is awaited while this lock is held. A
+        #: blocking mirror normally holds it outside the main thread, so that no signal handler interrupts an update.
         self._guard = Lock()
         self.cache = (
             None if cache is None else Cache(self.scope, cache, self._prefix, self._state_for_cache, self._fetch_position)
         )
-        #: Set once the mirror has decided whether to start with the keys from its cache file.
+        #: Set when the first attempt to start from the cache file has ended, successfully or not.
         self.cache_tried = self._driver.latch()
         #: The state that was read from the cache file. It is kept only while `_begin_with_cache` runs.
         self._cached: State | None = None
@@ -188,7 +187,7 @@ class Synchronizer:
             self._driver.shielded(cache.write_here, _LAST_WRITE_SECONDS)
 
     def _stop(self) -> Cache | None:
-        """Stop all background work, and return the cache if it needs a final write, or else None.
+        """Stop all background work, and return the cache if it may need a final write, or else None.
 
         The cache file may lack the latest changes. Only the first call returns the cache, so it is written only once.
         """
@@ -451,8 +450,8 @@ class Synchronizer:
     @property
     def _survived_errors(self) -> tuple[type[BaseException], ...]:
         # These are the exceptions that a background task logs and survives. In a background thread they include SystemExit, which
-        # can only come from a validator or a logging handler there. In an event loop, SystemExit may come from a signal handler,
-        # so it must propagate.
+        # can only come from application code there, such as a validator or a logging handler. In an event loop, SystemExit may
+        # come from a signal handler, so it must propagate.
         return (Exception, SystemExit) if self._driver.is_blocking else (Exception,)
 
     async def _keep_following(self) -> None:
@@ -521,8 +520,9 @@ class Synchronizer:
     async def _watch_changes(self, read_at: float, failures_count: int) -> None:
         """Open a watch, and apply its changes until it ends.
 
-        `read_at` is when the keys were last read, and `failures_count` is the client's number of failed attempts at that time.
-        They decide whether the copy must be compared with the store when the watch first connects.
+        `read_at` is when the background task last read the keys, or when it began if it has not read them. `failures_count` is
+        the client's number of failed attempts at that time. They decide whether the copy must be compared with the store when the
+        watch first connects.
         """
 
         async def compare() -> None:
@@ -641,5 +641,5 @@ def difference(old: Pairs, new: Pairs, revision: int) -> list[Event]:
 
 
 def _is_revision_unavailable(error: Refused) -> bool:
-    """Return whether `error` means that the requested revision has been compacted, or never existed in this store."""
+    """Return whether `error` means that the store lacks the requested revision, for example after a compaction."""
     return isinstance(error, Compacted) or error.code == "bad_revision"

@@ -36,7 +36,8 @@ from hraft.client.mirrors.settings.validation_errors import IS_MISSING, KeyIndex
 
 Model = TypeVar("Model")
 
-#: The minimum similarity (0 to 1) at which a variable name counts as a misspelling of a field name.
+#: The minimum similarity (0 to 1) at which a variable name counts as a misspelling of a field name. A name with swapped letters
+#: may count even below this ratio.
 _MISTAKE_RATIO = 0.8
 USE_INIT_SETTINGS = "let its settings_customise_sources return init_settings, too"
 _IS_NULL = "its field does not allow None; write a string, or leave the key out"
@@ -48,7 +49,8 @@ class Findings(NamedTuple):
 
     #: One error for each invalid or missing key. If a validator of a whole model fails, one error covers the keys involved.
     errors: list[InvalidSettings]
-    #: Maps each key that the model ignores to the most similar key that it would read, or to None.
+    #: Maps each key that the model ignores to the most similar key that it would read, or to None. Empty if the ignored keys
+    #: cannot be determined (see `is_reading_unknown`).
     unknown: dict[str, str | None]
     #: Maps each key whose type is ambiguous to a sentence that explains how the key is read.
     doubts: dict[str, str]
@@ -66,7 +68,7 @@ class SettingsReader(Generic[Model]):
     The constructor raises TypeError unless `model` is a dataclass, a `msgspec.Struct` or a pydantic model.
 
     The methods take key names without the prefix. Their `leases` argument maps each leased key to its lease id. The results
-    depend only on the keys, and not on their order.
+    depend neither on the order of the keys nor on the keys of earlier calls.
     """
 
     def __init__(self, model: type[Model], prefix: str) -> None:
@@ -76,13 +78,14 @@ class SettingsReader(Generic[Model]):
         self._knowledge = ModelCache()
         self._ignored_keys = IgnoredKeys(prefix)
         self._tried_models: set[Any] = set()
-        #: Warnings about newly ignored keys. `read` appends them, and its caller logs and removes them.
+        #: New warnings, for example about ignored keys. `read` appends them, and its caller logs and removes them.
         self.warnings: list[str] = []
 
     def read(self, values: Values, changed: Collection[str], leases: Mapping[str, int] = {}) -> Model | InvalidSettings:
         """Return the model instance for these keys. If they are invalid, return (not raise) an `InvalidSettings` error.
 
-        `changed` are the names of the keys that have changed. The error names these keys if it is not about a specific field.
+        `changed` are the names of the keys that have changed. An error that is about a whole model, and not about one field,
+        normally names the changed keys of that model.
         """
         with delaying_forks():  # Validators may import modules, and the process must not fork during an import.
             conversion, settings = self._convert(values, leases)
@@ -151,8 +154,8 @@ class SettingsReader(Generic[Model]):
     def differences(self, values: Values, expected: Mapping[Path, object]) -> list[Path]:
         """Return the paths at which the instance would change, or be invalid, if the model got `expected` instead of the keys.
 
-        `expected` maps paths in the document to values. The siblings of those paths are compared as well, if no key sets them and
-        their value comes from a default instance.
+        `expected` maps paths in the document to values. The siblings of those paths and of their ancestors are compared as well,
+        if no key sets them and their value comes from a default instance.
         """
         conversion, _ = self._convert(values)
         document, instance = conversion.document, conversion.instance
@@ -224,7 +227,7 @@ def _suspects(mismatch: Mismatch, index: KeyIndex, changed: Collection[str] | No
     """Return the names of the keys that a validation error is about.
 
     If the error is about a whole folder, return the keys in that folder that are in `changed`, or all its keys if `changed` is
-    None.
+    None. If there are no such keys, return the error's path as a key name.
     """
     path = mismatch.path
     for length in range(len(path), 0, -1):

@@ -37,7 +37,7 @@ class Role(Enum):
     ENV_FILE = auto()
     #: A directory or a service with secrets, or the command line.
     DEPLOYMENT = auto()
-    #: Other files, and custom sources of the application.
+    #: Other files, and the application's custom sources that have none of the roles above.
     OTHER = auto()
 
 

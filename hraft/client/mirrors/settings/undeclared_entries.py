@@ -1,4 +1,4 @@
-"""Keys that match no declared field. They are still passed to the model, because its code or an alias may read them."""
+"""Keys that match no declared field. They are normally passed to the model anyway, because its code or an alias may read them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class UndeclaredEntry(NamedTuple):
 
     #: The model class that receives the entry.
     model: Any
-    #: The dict that is passed to `model`. The entry is `table[name]`.
+    #: The dict that is passed to `model`, or a dict nested in that one (see `within`). The entry is `table[name]`.
     table: dict[str, object]
     name: str
     #: The key that corresponds to the entry, such as `db`.
@@ -35,7 +35,8 @@ class UndeclaredEntry(NamedTuple):
     is_field: bool = False
     #: If this entry is nested in another `UndeclaredEntry` (see `leaves`), the names that lead to `table`.
     within: tuple[str, ...] = ()
-    #: The value for `name` in the JSON of a parent key, or MISSING. The keys in `values` override single items of it.
+    #: The value for `name` in the JSON of a parent key, or MISSING. The entry's own key replaces this value, and nested keys
+    #: override single items of it.
     in_json: object = MISSING
 
     @property

@@ -51,7 +51,7 @@ class Mismatch(NamedTuple):
     reason: str
     #: True if `reason` may contain a secret, because it comes from application code or quotes a value.
     may_show_values: bool = False
-    #: True if the library has rejected the name because the model has no such field.
+    #: True if pydantic has rejected the name because the model has no such field.
     is_extra: bool = False
 
 
@@ -104,13 +104,13 @@ def _parts(annotation: Any, document: object) -> Iterator[tuple[str, Any, object
 def _of_pydantic(error: Mapping[str, Any], document: object, path: tuple[str, ...]) -> Mismatch:
     is_missing = error["type"] == "missing"
     for number, part in enumerate(error["loc"], 1):
-        if number == 1 and isinstance(document, dict) and part not in document:  # A `BaseSettings` ignores the case of names.
+        if number == 1 and isinstance(document, dict) and part not in document:  # A `BaseSettings` may ignore the case of names.
             part = next((name for name in document if not is_missing and name.lower() == str(part).lower()), part)
-        # Skip the union tags and union member names that pydantic puts into `loc`. Keep the names that are in the document, the
-        # name of a missing field, and a top-level name whose value is from the environment.
+        # Skip the list indexes, union tags and union member names that pydantic puts into `loc`. Keep the names that are in the
+        # document, the name of a missing field, and a top-level name whose value is from elsewhere, such as the environment.
         if isinstance(document, dict) and (part in document or (is_missing and number == len(error["loc"]))):
             path, document = (*path, str(part)), document.get(part)
-        elif number == 1 and isinstance(document, dict) and not path:  # The value is from the environment.
+        elif number == 1 and isinstance(document, dict) and not path:  # For example, a value from the environment.
             path, document = (str(part),), None
     if is_missing or error["type"] == "time_delta_parsing":
         return Mismatch(path, IS_MISSING if is_missing else _DURATION)
@@ -186,7 +186,7 @@ class KeyIndex:
 
 
 def _texts(value: bytes) -> Iterator[str]:
-    """Yield a value as a string. If the value is JSON, also yield each string and number in it."""
+    """Yield a value as a string. If the value is JSON, also yield each scalar value in it as a string."""
     yield value.decode("utf-8", "replace").strip()
     with suppress(msgspec.MsgspecError, ValueError, RecursionError):
         parts = [msgspec.json.decode(value)]

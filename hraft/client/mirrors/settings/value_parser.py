@@ -1,6 +1,6 @@
 """Parses the value of one key according to its field's annotation: `on` is True for a `bool`, and a string for a `str`.
 
-A value that cannot be parsed stays a string. msgspec or pydantic then either accepts it or reports the error.
+Text that cannot be parsed stays a string. msgspec or pydantic then either accepts it or reports the error.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class ValueParser:
         self.is_any = any(kind in (Any, object) for kind in self.kinds)
         #: The allowed types that are models or mappings.
         self.containers = [kind for kind in self.kinds if is_container(kind)]
-        #: The allowed types that are lists, tuples or sets.
+        #: The allowed types that are list-like, such as lists, tuples and sets.
         self.lists = [kind for kind in self.kinds if _is_list(kind)]
         self.choices = [choice for kind in self.kinds for choice in choices_of(kind)]
         self._is_bytes = any(is_class(kind, bytes | bytearray) for kind in self.kinds)
@@ -54,7 +54,7 @@ class ValueParser:
         self._is_optional = NoneType in self.kinds
         self._scalars = [*self.kinds, *map(type, self.choices)]
         others = [kind for kind in self.kinds if kind is not NoneType and not choices_of(kind)]
-        #: Whether an allowed type, such as `str` or `Path`, accepts a string without parsing.
+        #: Whether an allowed type, such as `str` or `Path`, accepts a string without parsing. `Literal` and `Enum` do not count.
         self._takes_text = any(not self._is_structured(kind) for kind in others)
         #: Whether an allowed type accepts something other than a string or None, such as a number, a date or a list.
         self._takes_others = self.is_any or any(self._is_structured(kind) for kind in self._scalars if kind is not NoneType)
