@@ -137,10 +137,10 @@ def key_value(kv: KeyValue) -> bytes:
 
 
 def framed_in_steps(message: Struct, limit_bytes: int) -> Steps[bytes]:
-    """Return the equivalent of `framed(encode(message))`, but yield regularly, so that a large response blocks nothing.
+    """Return the equivalent of `framed(encode(message))`, but yield regularly, so that the event loop is not blocked.
 
-    Encoding may empty the message's lists, so the message cannot be used afterwards. Raise ResponseTooLarge if the result exceeds
-    `limit_bytes`.
+    Encoding may empty the message's lists, so the message cannot be used afterwards. Raise ResponseTooLarge if the encoded
+    message exceeds `limit_bytes`.
     """
     encoded = _Parts(limit_bytes)
     yield from encoded.add_message(message)

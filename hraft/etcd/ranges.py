@@ -87,7 +87,7 @@ _SORT_KEYS: Final = {
 def is_in_order(request: RangeRequest) -> bool:
     """Return whether the response needs only the first keys of the range, in key order and without filtering.
 
-    This includes a request with a sort target but no sort order, because etcd then applies the limit before it sorts.
+    This includes an unfiltered request with a sort target but no sort order, because etcd then applies the limit before it sorts.
     """
     filters = request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision
     is_ascending = request.sort_target is SortTarget.KEY and request.sort_order is SortOrder.ASCEND
@@ -97,8 +97,8 @@ def is_in_order(request: RangeRequest) -> bool:
 def first_count(request: RangeRequest) -> int | None:
     """Return how many keys must be read from the start of the range, or None if all keys are needed.
 
-    If the request has a sort target other than the key, but no sort order, one key more than the limit is read and sorted, as
-    etcd does.
+    If an unfiltered request has a limit and a sort target other than the key, but no sort order, one key more than the limit is
+    read and sorted, as etcd does.
     """
     if request.limit <= 0 or not is_in_order(request):
         return None

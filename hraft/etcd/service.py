@@ -1,4 +1,4 @@
-"""The implementation of the etcd v3 API calls. It is independent of JSON and HTTP, so that other protocols can use it too.
+"""The implementation of the etcd v3 API calls. It is independent of the wire format, so the JSON gateway and gRPC share it.
 
 Revisions start at 1 in etcd, but at 0 in hraft's store. Each revision that an etcd client sees is therefore one higher than the
 store's revision. The special value 0, which means "no such key", "now" or "the latest", is not converted in either direction.
@@ -135,8 +135,7 @@ class EtcdService:
     """Implements the etcd calls for one node. `CALLS` maps the calls to these methods.
 
     Each of those methods takes the client's decoded message and the HTTP request that carried it. It returns a plan
-    (`hraft.web.plans`): either the finished response, or a description of the read or write, which is executed after the
-    permission check.
+    (`hraft.web.plans`): either the finished response, or a description of the work, which is executed after the permission check.
 
     The methods and their plans raise either EtcdError or an error that `error_of` can translate.
     """
@@ -473,8 +472,8 @@ class EtcdService:
         # Ignore the quota alarm, because all nodes reach the storage quota together. If a load balancer then avoided them all, no
         # client could delete keys to free space.
         for each in listed_alarms(alarm for alarm in self._node.alarms.active if alarm.kind != QUOTA_EXCEEDED):
-            # An alarm counts if it is this node's own, or if the leader is out of space. No other node's disk affects the writes
-            # of this node's clients.
+            # An alarm counts if it is this node's own, or if the leader is out of space. A full disk on another follower normally
+            # does not affect the writes of this node's clients.
             is_affected = each.member_id == own or (each.member_id == leader and each.alarm is AlarmType.NOSPACE)
             if is_affected and each.alarm.name not in excluded:
                 return f"ALARM {each.alarm.name}"
@@ -496,10 +495,10 @@ class EtcdCall(Struct, frozen=True):
     name: str
     paths: tuple[str, ...]
     permission: Permission
-    #: The type of the request message, or None if the request has no fields.
+    #: The type of the request message, or None if the call ignores the message.
     message: type[Struct] | None
     plan: Callable[[EtcdService, Any, Request], Plan[Any]]
-    #: Whether this is a streaming call, in which the client may send several requests and gets a response to each.
+    #: Whether this is a streaming call, in which a gRPC client may send several requests and gets a response to each.
     is_stream: bool = False
     #: Whether some requests write keys, although users with the read role may make the call. See `hraft.web.routing.Endpoint`.
     may_write: bool = False

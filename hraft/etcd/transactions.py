@@ -205,7 +205,7 @@ def _responses(
 
 
 def _has_past_reads(request: TxnRequest) -> bool:
-    """Return whether a transaction, or one nested in it, contains a read at a specific past revision."""
+    """Return whether a transaction, or one nested in it, contains a read that names a revision."""
     return any(
         (each.request_range is not None and each.request_range.revision > 0)
         or (each.request_txn is not None and _has_past_reads(each.request_txn))

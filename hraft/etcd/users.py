@@ -181,8 +181,8 @@ def delete_user(service: EtcdService, message: UserRequest, request: Request) ->
 def grant_role(service: EtcdService, message: GrantRoleRequest, request: Request) -> Plan[HeaderResponse]:
     """Grant a role to a user. This never removes a permission, and never lifts a restriction to certain keys.
 
-    A user who has no access yet gets the role for all keys. A user with a lower role is upgraded; if that user is restricted to
-    certain keys, the call fails instead. A user with the same or a higher role is not changed.
+    A user who has no role in etcd's terms, such as a new user, gets the role for all keys. A user with a lower role is upgraded;
+    if that user is restricted to certain keys, the call fails instead. A user with the same or a higher role is not changed.
     """
     role = _role(message.role.removesuffix(f":{message.user}"))
 
