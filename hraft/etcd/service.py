@@ -338,7 +338,7 @@ class EtcdService:
         return Call(ask)
 
     def _members(self) -> MemberListResponse:
-        """Return all members. A member has no client URL if it has not connected to this node since this node started."""
+        """Return all members. Another member has no client URL if it has not connected since this node started."""
         configuration, members = self._node.status().configuration, []
         for node_id, raft_address in configuration.members.items():
             address = self._node.http_address_of(node_id)
