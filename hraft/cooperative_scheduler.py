@@ -1,6 +1,6 @@
 """Cooperative scheduling of long loops, so that they do not block the event loop.
 
-All work that grows with the number of clients, keys or history entries is written as a generator (`Steps`).
+Work that grows with the number of clients, keys or history entries should be written as a generator (`Steps`).
 `CooperativeScheduler` runs such generators for a limited time in each turn (event loop iteration).
 """
 
@@ -16,8 +16,8 @@ from twisted.python.failure import Failure
 from hraft.time_budget import SLICE_SECONDS, TimeBudget
 
 T = TypeVar("T")
-#: A generator that does its work in steps of at most a millisecond, yields between them, and returns the result. Other code runs
-#: at each `yield`, so any shared state can have changed afterwards.
+#: A generator that does its work in steps of at most a millisecond, yields between them, and returns the result. Other code can
+#: run at each `yield`, so any shared state can have changed afterwards.
 Steps: TypeAlias = Generator[None, None, T]
 
 #: The number of steps that `CooperativeScheduler.run` executes immediately, before it schedules the rest for later.
@@ -171,7 +171,7 @@ class CooperativeScheduler(TimeBudget):
 
     def _run_slice(self, jobs: dict[_Job, None], began_seconds: float, needs_step: bool = True) -> None:
         until_seconds = began_seconds + self.slice_seconds
-        # Jobs that are added during this loop wait for the next event loop iteration.
+        # Jobs that are added to this queue during the loop normally wait for the next event loop iteration.
         for _ in range(len(jobs)):
             if not jobs or not (needs_step or self.clock.seconds() < until_seconds):
                 break

@@ -340,7 +340,7 @@ class DirectoryUnusable(HraftError):
 class StorageFull(RequestFailed):
     """The disk is full. Nothing of the failed write remains on disk, and the same write may be retried.
 
-    The node retries the write, and rejects proposals with DiskFull until the write succeeds.
+    If a write to the Raft log fails this way, the node retries it, and rejects proposals with DiskFull until it succeeds.
     """
 
     code = "storage_full"
@@ -391,7 +391,10 @@ class HandshakeFailed(HraftError):
 
 
 class BadAddress(RequestFailed):
-    """An address is invalid. The valid forms are host:port, :port, [v6]:port and Twisted endpoint strings."""
+    """An address is invalid or unusable.
+
+    Clients expect URLs such as http://host:port. Nodes expect host:port, :port, [v6]:port or a Twisted endpoint string.
+    """
 
     code = "bad_address"
     status = 400

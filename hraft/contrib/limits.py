@@ -193,7 +193,7 @@ class _Counters(TimestampedSlidingWindow, Generic[C]):
                 yield
         except Refused as error:
             # Log each kind of rejection once. A problem such as a wrong token does not go away by itself, and the rate-limiting
-            # libraries switch to their fallback without reporting it.
+            # libraries switch to their fallback without reporting the cause.
             if error.code not in self._logged_codes:
                 self._logged_codes.add(error.code)
                 logging.getLogger("hraft").warning("the cluster rejected a request for a rate limit counter: %s", error)

@@ -60,8 +60,8 @@ class _Outage(threading.Thread):
 
     def run(self) -> None:
         """Probe until the cluster responds."""
-        # An error that does not indicate an outage, such as a rejected login, also ends the probing. The next call then raises
-        # that error to the application.
+        # An error that does not indicate an outage, such as a rejected login, also ends the probing. The next call is then sent,
+        # so that it can raise that error to the application.
         with suppress(Exception):
             while self._is_needed():
                 try:
@@ -83,5 +83,5 @@ class _Outage(threading.Thread):
 
 
 def _is_outage(error: ClientError) -> bool:
-    """Return whether `error` is one that the client raises only after all its retries, so the next call would be slow, too."""
+    """Return whether the client normally raises `error` only after all its retries, so the next call would be slow, too."""
     return isinstance(error, Unavailable | OutcomeUnknown) or (isinstance(error, Refused) and error.code == "split_brain")

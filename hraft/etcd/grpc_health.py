@@ -49,7 +49,7 @@ class HealthStream(GrpcStream):
             self._start(self._handled(b""))
 
     def report(self, name: str) -> None:
-        """Send the status of the service `name` if it has changed, and schedule the next check."""
+        """Send the status of the service `name` if it has changed and the send buffer has room. Schedule the next check."""
         service = self._server.service
         self._timer = service.clock.callLater(HEALTH_INTERVAL_SECONDS, self.report, name)
         health = health_of(service, name)
