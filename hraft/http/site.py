@@ -44,10 +44,10 @@ _log = Logger()
 class HttpSite(ServerFactory):
     """The HTTP server factory. It serves at most `connections_count` clients at a time.
 
-    At that limit, a new client replaces an idle connection. If no connection can be replaced, the new client becomes a *guest*,
-    or is refused if there are too many guests. A guest may send one request, which is refused unless it matches the patterns in
-    `admission`, as a lease renewal does. The first bytes of a gRPC connection do not show whether it will renew a lease, so a
-    limited number of gRPC guests may stay for a moment.
+    At that limit, a new client replaces an existing connection, normally an idle one. If no connection can be replaced, the new
+    client becomes a *guest*, or is refused if there are too many guests. An HTTP/1 guest may send one request, which is refused
+    unless it matches the patterns in `admission`, as a lease renewal does. The first bytes of a gRPC connection do not show
+    whether it will renew a lease, so a limited number of gRPC guests may stay for a moment.
 
     `api` answers all requests until `serve` replaces it.
     """

@@ -15,7 +15,7 @@ from hraft.http.messages import CLOSE, headers_of
 from hraft.net.sockets import set_dead_peer_timeout
 
 #: A watcher whose machine acknowledges no data for this long is disconnected. This is longer than WATCH_UNREAD_SECONDS, so that a
-#: watcher that is merely slow hits that timeout first, and receives an error message with the reason.
+#: watcher that is merely slow normally hits that timeout first, and receives an error message with the reason.
 WATCH_VANISHED_SECONDS = 60.0
 
 
@@ -78,8 +78,8 @@ class Hub(Protocol[_ListenerT]):
 class EventStream(Generic[ListenerT]):
     """The body of a streaming response. It ends when the client disconnects, or when the hub (the event source) calls `end`.
 
-    Memory per client is bounded. The transport buffers at most one portion of a large message, and the rest of that message is
-    shared by all clients that receive it.
+    Memory per client is bounded. A large message is written in portions until the transport's buffer is full, and the rest of
+    that message is shared by all clients that receive it.
     """
 
     def __init__(

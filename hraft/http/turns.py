@@ -34,8 +34,8 @@ from hraft.time_budget import (
 #: batch, and the wait costs a fifth of the time of a read. So after an event loop iteration with only one response, the next few
 #: responses are sent immediately. Their number doubles after each such iteration, up to this limit.
 IMMEDIATE_COUNT: Final = 32
-#: Batching starts after an event loop iteration with at least this many responses. While batching, all requests of an iteration
-#: are received before the first one is answered.
+#: Batching starts after an event loop iteration with at least this many responses. While batching, the requests of an iteration
+#: are normally all received before the first one is answered.
 BATCH_COUNT: Final = 4
 #: On a node with many clients, a periodic lease renewal waits up to this long to be batched with other renewals.
 GATHER_SECONDS: Final = 0.05
@@ -103,7 +103,10 @@ class Scheduler(TimeBudget):
 
 
 class Renewals(Scheduler):
-    """Schedules HTTP/1 lease renewals. They have their own queue and time budget, so other requests do not hold them up."""
+    """Schedules HTTP/1 lease renewals, and related requests such as revocations.
+
+    They have their own queue and time budget, so other requests do not hold them up.
+    """
 
     def __init__(self, clock: IReactorTime) -> None:
         super().__init__(clock, RENEWALS_TURN_SECONDS)
@@ -183,7 +186,8 @@ class _Waiting:
 class LargeRequests:
     """A node's queue for requests with large bodies.
 
-    Requests start in arrival order, as long as the estimated work in progress stays within LARGE_REQUESTS_MICROSECONDS.
+    Requests start in arrival order, as long as the estimated work in progress stays within LARGE_REQUESTS_MICROSECONDS. A request
+    that exceeds this limit by itself runs alone.
     """
 
     def __init__(self, scheduler: Scheduler) -> None:

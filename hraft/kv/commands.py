@@ -51,7 +51,7 @@ _Positive = Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
 class Compare(msgspec.Struct, frozen=True):
     """A condition of a transaction: compare the field `target` of a key with `operand`.
 
-    With an `end`, the condition must hold for every key in `[key, end)`.
+    With an `end`, the condition must hold for every key in `[key, end)`. A range without keys counts as a missing key.
 
     For a missing key, the version, the revisions and the lease count as 0, and a comparison of the value is always false.
     """
@@ -133,8 +133,8 @@ class Transaction(msgspec.Struct, frozen=True):
     def check(self) -> None:
         """Validate the transaction.
 
-        Raise TransactionTooLarge if it exceeds a limit. Raise ValueError if a branch writes a key twice, because a revision can
-        have only one event for each key.
+        Raise TransactionTooLarge if it exceeds a limit. Raise ValueError if a branch puts a key twice, or both puts and deletes
+        it, because a revision can have only one event for each key.
         """
         counts = _counts(self, limits.TRANSACTION_DEPTH)
         count = max(counts)
@@ -427,8 +427,8 @@ class Compact(msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="compac
     revision: _Positive
 
 
-#: The highest revision that `RaiseRevision` accepts. All JSON parsers represent integers up to 2**53 exactly. This limit leaves
-#: half of that range for later writes and restores.
+#: The highest revision that `RaiseRevision` accepts. Even JSON parsers that use 64-bit floats represent integers up to 2**53
+#: exactly. This limit leaves half of that range for later writes and restores.
 HIGHEST_RAISED_REVISION: Final = 2**52
 
 
@@ -497,7 +497,7 @@ _LEVELS: Final[dict[type, int]] = {SetUser: 1, RemoveUser: 1, RenewLease: 2, Adv
 
 
 class Once(msgspec.Struct, frozen=True):
-    """Apply `command` at most once. A retry with the same `client` and `serial` gets the stored result instead.
+    """Apply `command` at most once. A retry with the same `client` and `serial` normally gets the stored result instead.
 
     `client` is the session id, and `serial` is the number of the write within the session.
 
