@@ -1,4 +1,4 @@
-"""The deadlines at which keys with a time to live (TTL) expire.
+"""The deadlines at which keys with a time to live (TTL) expire, from feature level 2 on.
 
 The store has no clock. Its time is the value in the last `AdvanceTime` command, which the leader writes to the log (see
 `hraft.server.key_expiry`). So the store's time is the same on all nodes and after a restart. While there are no deadlines, the

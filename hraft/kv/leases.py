@@ -25,8 +25,8 @@ from hraft.kv.deadlines import NOT_STARTED, Deadlines
 
 #: The estimated memory use of the lease that is created for a key with a time to live.
 EXPIRING_LEASE_BYTES = 512
-#: The maximum number of leases whose countdown one `AdvanceTime` command starts. Like the limits in `hraft.limits`, this number
-#: must never change, because replaying a log must always give the same state.
+#: The maximum number of leases whose countdown one `AdvanceTime` command starts. Like the limits for transactions and leases in
+#: `hraft.limits`, this number must never change, because replaying a log must always give the same state.
 _STARTED_COUNT = 5_000
 
 
@@ -96,8 +96,8 @@ class Leases:
         """Return the reason why `owner` must not be granted another lease, or "" if another lease is allowed.
 
         A user gets another lease only while the user has fewer leases than are still free. So a single user gets at most half of
-        the limit, and some leases are always left for other users. Without authentication, all leases have the owner "", and only
-        the total limit applies.
+        the limit, which leaves the rest to other users. Without authentication, all leases have the owner "", and only the total
+        limit applies.
 
         Below feature level 2, the leases of keys with a time to live also count toward the limit.
         """

@@ -26,7 +26,10 @@ class Written(msgspec.Struct, tag_field="result", tag="written", frozen=True, gc
 
 
 class Refused(msgspec.Struct, tag_field="result", tag="refused", frozen=True, gc=False):
-    """The result of a command that this version of the store does not support. Nothing was changed."""
+    """The result of an unsupported command. Nothing was changed.
+
+    `KeyValueStore.apply` does not return this result. It raises FormatUnknown for such a command.
+    """
 
     reason: str
 
