@@ -46,7 +46,7 @@ class ObserveStream(LongLivedStream):
             server.service, server.hub, name, lambda response: framed(encode(response)), self._failed, shares_outlet=True
         )
         self._observation.begin(self, self.needs_leader)
-        # If the node had no memory for the first message, the stream was closed during this method. Remove the observation in
+        # If the node had no memory for the first response, the stream was closed during this method. Remove the observation in
         # that case.
         if self._stream.is_over:
             self._observation.remove()

@@ -213,8 +213,8 @@ class GrpcStream:
         except EtcdError as error:
             self._reject(error)
         except Exception:
-            # Log the exception unless the stream is already closed. A closed stream means that the client has cancelled the call,
-            # which raises an exception here but is not a bug.
+            # Log the exception unless the stream is already closed. Closing the stream, for example because the client has
+            # cancelled the call, raises an exception here, which is not a bug.
             if not self._stream.is_over:
                 _log.failure("a call of etcd's gRPC API failed")
                 self._fail(_DEFECT)

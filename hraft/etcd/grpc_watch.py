@@ -52,7 +52,7 @@ class WatchStream(LongLivedStream):
         self._remove_all()
 
     def interrupt(self, error: EtcdError) -> None:
-        """End the stream and all its watches with `error`, so that the client creates them again on this or another node."""
+        """End the stream and all its watches with `error`. The client can create them again on this or another node."""
         super().interrupt(error)
         self._remove_all()
 
@@ -139,7 +139,7 @@ class WatchStream(LongLivedStream):
     async def _report_progress(self, message: bytes) -> None:
         """Send the client the revision up to which all events of this stream's watches have been sent.
 
-        Send nothing if one of the watches lags behind. The client then repeats its request.
+        Send nothing if one of the watches lags behind. The client then has to repeat its request.
         """
         error = error_in(await self._ask(message))
         if error is not None:
@@ -210,7 +210,7 @@ class _Watch:
             self._owner.send(data)
 
     def end(self, last: bytes) -> None:
-        """Remove this watch, which the hub has ended, and send `last` as its final message.
+        """Remove this watch, which has ended, and send `last` as its final message.
 
         An empty `last` means that this node cannot continue the watch. The whole stream is then ended, so that the client
         switches to another node.

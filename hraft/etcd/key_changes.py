@@ -38,7 +38,7 @@ def _add(events: _Events, event: Event | None) -> None:
 
 
 class Subscription:
-    """A queue of the changes to the subscribed keys since the subscription began."""
+    """A queue of the changes to the subscribed keys since the subscription began, or since slightly earlier."""
 
     def __init__(self) -> None:
         self._events: _Events = deque()

@@ -244,7 +244,8 @@ class LockQueues:
         """Submit a put, and retry until its outcome is known, however long that takes.
 
         Return the key's record, or None if the call was cancelled and the put had no effect. Raising an error while the outcome
-        is unknown could leave a key in the queue for which no call waits.
+        is unknown could leave a key in the queue for which no call waits. Retrying still ends if this node stops, or on an error
+        that `_with_retries` does not retry.
         """
 
         async def repeat() -> Result | None:
@@ -290,8 +291,8 @@ class LockQueues:
     async def _leave(self, name: bytes, key: bytes, own: Record) -> None:
         """Delete the key of a failed call, unless another call with the same lease may hold the lock through that key."""
         deletion: DeleteRange | Transaction = DeleteRange(key, None)
-        # If the version is above 1, an earlier call created the key, and that call holds the lock if the key is the oldest in the
-        # queue. In that case, delete the key only if an older key exists.
+        # If the version is above 1, an earlier call created the key, and that call may hold the lock if the key is the oldest in
+        # the queue. In that case, delete the key only if an older key exists.
         if own.version > 1:
             start, end = queue_of(name)
             deletion = Transaction((Compare(start, "create_revision", ">", own.create_revision - 1, end),), (), (deletion,))
@@ -315,7 +316,7 @@ class LockQueues:
         return await self._find(name, None)
 
     def observe(self, name: bytes, send: Callable[[int, bytes, Record], Awaitable[None]]) -> Deferred[None]:
-        """Call `send(revision, key, record)` for the current leader of an election, and whenever the leader's key changes.
+        """Call `send(revision, key, record)` for an election's current leader, and for changes of the leader or its value.
 
         Observing continues until the returned Deferred is cancelled. If `send` is slow, some changes are skipped, but the latest
         change is always sent.

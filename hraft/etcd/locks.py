@@ -106,7 +106,7 @@ def campaign(service: EtcdService, message: CampaignRequest, request: Request) -
 
 
 def _leadership(leader: LeaderKey | None) -> tuple[LeaderKey, Compare]:
-    """Validate the `leader` field of a request. Return it with a comparison that is true while that key is still the leader.
+    """Validate the `leader` field of a request. Return it with a comparison that is true while the leader's key exists.
 
     The comparison checks the create revision, so it fails if the key was deleted, even if it was then created again.
     """
@@ -161,7 +161,7 @@ def before_observing(service: EtcdService, message: LeaderRequest) -> Plan[int]:
 
 
 class Observation:
-    """Sends the current leader of an election, and each change of the leader or its value, to one stream.
+    """Sends the current leader of an election, and changes of the leader or its value, to one stream.
 
     This class stands in for the watch hub: the stream calls `is_full`, `has_room` and `remove` here, as a watch stream would call
     them on `Hub`.
@@ -191,7 +191,7 @@ class Observation:
         self._timer: IDelayedCall | None = None
 
     def begin(self, stream: Stream, needs_leader: bool) -> Observation:
-        """Start sending the election's current leader, if there is one, and then each change of the leader or of its value.
+        """Start sending the election's current leader, if there is one, and then changes of the leader or of its value.
 
         If `needs_leader` is true, end the stream when this node has had no Raft leader for `limits.WATCH_LEADERLESS_SECONDS`.
         """
@@ -203,7 +203,8 @@ class Observation:
             stream.send(self._encoded(LeaderResponse(self._service.header(revision), key_value(key, record))))
 
         def ended(failure: Failure) -> None:
-            if self._task is not None:  # `_task` is None if the client has left and `remove` has cancelled the task.
+            # `_task` is None if `remove` has cancelled the task, for example because the client has left.
+            if self._task is not None:
                 error = None if failure.value is None else error_of(failure.value)
                 if error is None:
                     _log.failure("an election could not be observed", failure)

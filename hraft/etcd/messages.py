@@ -243,6 +243,7 @@ class LeaseResponse(Struct):
     """The response to granting, renewing or describing a lease.
 
     In the response to `timetolive`, `ttl` is the remaining time in seconds. In the other responses, it is the lease's full TTL.
+    If the lease has ended, `ttl` is -1 for `timetolive`, and 0 for a renewal.
     """
 
     header: ResponseHeader
@@ -425,7 +426,7 @@ class AlarmType(IntEnum):
 
 
 class AlarmRequest(Struct, forbid_unknown_fields=True):
-    """List the alarms. Actions other than GET have no effect, because hraft clears an alarm by itself when its cause is gone."""
+    """List the alarms. Actions other than GET have no effect, because hraft raises and clears its alarms by itself."""
 
     action: AlarmAction = AlarmAction.GET
 
@@ -475,7 +476,7 @@ class AuthenticateRequest(Struct, forbid_unknown_fields=True):
 
 
 class AuthenticateResponse(Struct):
-    """The response to a login. The client sends `token` as the Authorization header of its further requests."""
+    """The response to a login. The client sends `token` with its further requests, for example as the Authorization header."""
 
     header: ResponseHeader
     token: str = ""
@@ -635,7 +636,10 @@ _LISTS_COUNT = 3 * _OBJECTS_COUNT
 
 
 def from_json(kind: type[T], data: bytes) -> T:
-    """Decode a JSON request as a message of type `kind`, ignoring any data after the object. Raise ValueError if invalid."""
+    """Decode a JSON request as a message of type `kind`, ignoring any data after the object.
+
+    If the request is invalid, raise ValueError, KeyError (for an unknown enum name) or RecursionError (for too deep nesting).
+    """
     # Reject a request with too many objects or arrays before decoding it, because decoding it could take seconds.
     if data.count(b"{") > _OBJECTS_COUNT or data.count(b"[") > _LISTS_COUNT:
         raise ValueError("too many comparisons and operations")
