@@ -57,7 +57,7 @@ STREAM_BYTES = 4096
 HEADERS_BYTES = 32 * 1024
 #: The flow-control window of a stream: how much a client may send before the node acknowledges it.
 STREAM_WINDOW_BYTES = 256 * 1024
-#: The flow-control window for all streams of a connection together.
+#: The flow-control window for all streams of a connection together, in addition to HTTP/2's initial 64 KiB.
 CONNECTION_WINDOW_BYTES = 1024 * 1024
 #: Input is parsed in pieces of this size. The time budget is checked between the pieces.
 PARSED_BYTES = 1024
@@ -68,8 +68,8 @@ PORTION_BYTES = 64 * 1024
 #: The most portions of PORTION_BYTES that one connection sends in a row, before other clients are served.
 PORTIONS_COUNT = 64
 #: Flood protection: a connection is closed if it sends more than this many no-op frames within IDLE_FRAMES_SECONDS. No-op frames
-#: are those that cancel a request immediately, empty DATA frames that do not end their stream, and control frames such as PING if
-#: no part of a response was sent since the previous control frame.
+#: are those that cancel a request immediately, empty DATA frames that do not end their stream, and control frames such as PING
+#: (but not WINDOW_UPDATE) if no part of a response was sent since the previous such frame.
 IDLE_FRAMES_COUNT = 1_000
 IDLE_FRAMES_SECONDS = 10.0
 #: Cancelling a request within this time, and before its response has begun, counts against IDLE_FRAMES_COUNT. Any other
@@ -111,7 +111,7 @@ class Receiver(Protocol):
         """End a streaming response, because the connection is about to close, for example when the node stops."""
 
     def closed(self) -> None:
-        """Clean up after the stream has finished, was cancelled, or has lost its connection. Called exactly once."""
+        """Clean up after the stream has finished, was cancelled, or has lost its connection. Called at most once."""
 
 
 Application: TypeAlias = "Callable[[Http2Stream], Receiver]"
@@ -162,7 +162,7 @@ class Http2Stream:
         self.is_reading = True
         #: The size of the data that the receiver has removed from `unread` and is still processing.
         self.taken_bytes = 0
-        #: The size that is currently charged to the memory budget for this stream.
+        #: The value of `held_bytes` that was last counted for the memory budget.
         self.counted_bytes = 0
         #: Set by the receiver once it has checked that the client is allowed to send a large request.
         self.is_admitted = False
@@ -175,7 +175,7 @@ class Http2Stream:
         self.has_begun = False
         #: Whether the receiver is paused, because the client does not read the response fast enough.
         self.is_full = False
-        #: Since when the node has been waiting for the client to send or read more; None if it is not waiting.
+        #: Since when the check for stalled streams has been waiting for the client to send or read more; None if it is not.
         self.waiting_since_seconds: float | None = None
 
     def send(self, data: bytes = b"", headers: Headers = (), trailers: Headers | None = None) -> None:
@@ -357,8 +357,8 @@ class Http2Connection(protocol.Protocol):
     def turn(self) -> tuple[ConnectionPriority, float] | None:
         """The connection's priority and the time since when it is idle, or None if it must not be closed to make room.
 
-        As with `HttpConnection.turn`, the result is None for a guest (a connection accepted beyond the limit), and while the
-        connection of an authenticated user (any client, if authentication is off) is busy or closing.
+        As with `HttpConnection.turn`, the result is None for a guest (a connection accepted beyond the limit), and normally while
+        the connection of an authenticated user (any client, if authentication is off) is busy or closing.
         """
         if self._is_guest:
             return None
@@ -469,7 +469,7 @@ class Http2Connection(protocol.Protocol):
                         self._handle(event)
                 now = self._clock.seconds()
         except H2Error:
-            self._close(None)  # `h2` has already queued a GOAWAY frame with the error code.
+            self._close(None)  # `h2` has normally already queued a GOAWAY frame with the error code.
         finally:
             self._is_parsing = False
         if self._is_closing:
@@ -623,8 +623,8 @@ class Http2Connection(protocol.Protocol):
                 has_time = not self._ready or self._clock.seconds() < until_seconds
             if sent_bytes:
                 self._has_progressed = True
-                # Sending data shows that a call has succeeded, because error responses have no data. Any stream that is still
-                # open may be one that renews a lease, so a user's connection with an open stream gets the highest priority.
+                # Sending data is taken as a sign that a call has succeeded, because gRPC errors have no data. Any stream that is
+                # still open may be one that renews a lease, so a user's connection with an open stream gets the highest priority.
                 self._note_use(HOLDING if self._streams else SERVED, is_for_user)
             send(self.transport, self._h2.data_to_send())
         if self._ready and not self._is_full and self._later is None:

@@ -1,10 +1,10 @@
 """A common memory limit for all data that the node buffers for HTTP clients.
 
-This data consists of incomplete request bodies, unread responses, and messages for slow watchers.
+This data includes incomplete request bodies, unread responses, and messages for slow watchers.
 
 Each connection has its own limits, but thousands of connections may reach them at the same time. Up to UNCOUNTED_BYTES per
 connection do not count against the common limit, so small requests are always served. With very many connections, this allowance
-is smaller for requests.
+is smaller for HTTP/1 requests.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from hraft.http.problems import ETCD_ERROR, NOT_DONE, UNKNOWN, Problem, retry_la
 
 #: The limit on the total size of the buffers of all clients.
 CONNECTIONS_BYTES = 256 * 1024 * 1024
-#: The buffers of a connection do not count against the total limit as long as they are no larger than this. For incomplete
-#: requests, the allowance can be lower: see `MemoryBudget.uncounted_bytes`.
+#: The buffers of a connection normally do not count against the total limit as long as they are no larger than this. For
+#: incomplete HTTP/1 requests, the allowance can be lower: see `MemoryBudget.uncounted_bytes`.
 UNCOUNTED_BYTES = 64 * 1024
-#: The most memory that uncounted incomplete requests may use on all connections together. With many connections, the allowance of
-#: each connection shrinks below UNCOUNTED_BYTES to stay within this total.
+#: The memory that uncounted incomplete HTTP/1 requests may use on all connections together. With many connections, the allowance
+#: of each HTTP/1 connection shrinks below UNCOUNTED_BYTES to stay within this total.
 _ALL_UNCOUNTED_BYTES = 128 * 1024 * 1024
 
 
@@ -29,12 +29,13 @@ class MemoryBudget:
     def __init__(self, limit_bytes: int = CONNECTIONS_BYTES) -> None:
         self.limit_bytes = limit_bytes
         self.used_bytes = 0
-        #: An incomplete request of up to this size does not count against `limit_bytes`.
+        #: An incomplete HTTP/1 request of up to this size does not count against `limit_bytes`.
         self.uncounted_bytes = UNCOUNTED_BYTES
         #: The size of the buffers of each owner, such as a connection. Buffers that are too small to count against the limit (see
         #: UNCOUNTED_BYTES) are not listed.
         self.held: dict[Hashable, int] = {}
-        #: The number of open HTTP/2 streams that exceed their connection's own quota, and so use the quota of the whole node.
+        #: The number of open HTTP/2 streams that exceed their connection's own quota, and so use the quota of the whole node. A
+        #: stream with large headers counts more than once.
         self.shared_streams_count = 0
         #: For each message that several connections share, the number of connections that refer to it. The key is its id().
         self._shared: dict[int, int] = {}

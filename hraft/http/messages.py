@@ -144,7 +144,7 @@ CLOSE: Final = (b"Connection", b"close")
 
 
 class Response(msgspec.Struct, frozen=True, gc=False):
-    """A response, without the headers that the connection adds (Content-Length, Date).
+    """A response, without the headers that the connection adds, such as Content-Length and Date.
 
     `headers` are encoded once and cached. Headers whose values rarely repeat belong in `varying`, which is not cached.
 
@@ -184,7 +184,7 @@ def header(name: bytes, value: str) -> Header:
 
 
 def go_json(value: object) -> bytes:
-    """Encode a value as JSON, exactly as Go's encoding/json does.
+    """Encode a value as JSON, and escape its strings exactly as Go's encoding/json does.
 
     The characters that Go escapes can only occur inside JSON strings, so it is safe to replace them in the encoded output.
     """

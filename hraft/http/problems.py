@@ -56,7 +56,7 @@ class Problem(Exception):
         return Response(self.status, headers, self.body(method))
 
     def refusal(self, method: bytes = b"") -> Response:
-        """Return the response to a request that is refused before routing. A 503 includes an error in etcd's format."""
+        """Return the response to a request that has not reached its endpoint. A 503 includes an error in etcd's format."""
         if self.status == 503:
             self.members["error"] = ETCD_ERROR
         return self.response(method)

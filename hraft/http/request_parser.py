@@ -33,17 +33,17 @@ _REQUEST_LINE: Final = re.compile(
     rb"(" + _METHOD + rb") (?:[Hh][Tt][Tt][Pp][Ss]?://(" + _HOST + rb")(?=[/? ])|(?=[/*]))"
     rb"(/[!->@-~\x80-\xff]*|\*|)(?:\?([!-~\x80-\xff]*))? HTTP/1\.([01])\r\n"
 )
-#: An incomplete request line that can still become valid when more data arrives.
+#: A loose check of whether an incomplete request line may still become valid when more data arrives.
 _BEGINNING: Final = re.compile(_METHOD + rb"(?: (?:[!-~\x80-\xff]+(?: [HTP/1.0]*\r?)?)?)?")
-#: The method and the start of the target of any request line, even an invalid one. Used for the access log.
+#: The method and the start of the target of a request line, which need not be valid. Used for the access log.
 _ANY_BEGINNING: Final = re.compile(rb"([\w-]{1,40}) ([^ ?\r\n]{0,1024})")
 #: A placeholder that llhttp gets instead of the real request line. llhttp is only used to parse headers and chunks, and their
 #: meaning does not depend on the request line.
 _ANY_LINE: Final = b"POST / HTTP/1.1\r\n"
 _CHUNKED_HEAD: Final = _ANY_LINE + b"Transfer-Encoding: chunked\r\n\r\n"
-#: Finds the value of the Idempotency-Key header. That value changes with each write of a client, even if all other headers stay
-#: the same, so the header cache ignores it. The pattern does not match if the header is the first in the block, is spelled
-#: differently, or continues on the next line.
+#: Finds the value of the Idempotency-Key header, if it has the form NUMBER/NUMBER. That value changes with each write of a
+#: client, even if all other headers stay the same, so the header cache ignores it. The pattern does not match if the header is
+#: the first in the block, is spelled differently, or continues on the next line.
 _IDEMPOTENCY_KEY: Final = re.compile(rb"\n[Ii]dempotency-[Kk]ey: ([0-9]+/[0-9]+)\r\n(?![ \t])")
 _CLUSTER: Final = CLUSTER.lower()
 
@@ -68,7 +68,7 @@ class RequestParser:
 
     Clients send nearly the same headers in each request. A header block that llhttp has accepted is cached under its exact bytes,
     including the final empty line, and is not parsed again (`_remember` has the exceptions). A block that differs only in the
-    value of Idempotency-Key also hits the cache.
+    value of Idempotency-Key normally also hits the cache.
     """
 
     def __init__(self) -> None:
@@ -78,11 +78,11 @@ class RequestParser:
         self.sender: Sender | None = None
         #: Received data that was not parsed yet. The connection appends to it.
         self.unread = bytearray()
-        #: Both describe the request that `next` returned last: whether the connection closes after its response, and whether it
-        #: used HTTP/1.0.
+        #: Both describe the request that `next` returned last: whether it requires the connection to close after its response,
+        #: and whether it used HTTP/1.0.
         self.is_last = self.is_http_1_0 = False
-        #: The cache of parsed headers, keyed by the raw header block. For a block with an Idempotency-Key, the key is a pair: the
-        #: bytes before and the bytes after that header's value.
+        #: The cache of parsed headers, keyed by the raw header block. If `_IDEMPOTENCY_KEY` matches in the block, the key is a
+        #: pair: the bytes before and the bytes after that header's value.
         self._known: dict[bytes | tuple[bytes, bytes], _Headers] = {}
 
         # --- the next request
@@ -130,7 +130,7 @@ class RequestParser:
         return Request(method, path or b"/", query, body, headers.meaningful, host, self.peer, "", "", self.sender)
 
     def head(self) -> Request:
-        """Return the next request as far as it has arrived, without its body. The method is empty if the input is not HTTP."""
+        """Return the next request as far as it has arrived, without its body. The method is empty if none is recognizable."""
         if self._line is None:
             found = _ANY_BEGINNING.match(self.unread)
             method, path = (b"", b"") if found is None else found.groups()
@@ -163,7 +163,7 @@ class RequestParser:
         self._known.clear()
 
     def close(self) -> None:
-        """Free all buffers, and break the reference cycle with the llhttp parser.
+        """Free the buffered input, and break the reference cycle with the llhttp parser.
 
         Otherwise, only the garbage collector could free the two objects.
         """
@@ -235,8 +235,8 @@ class RequestParser:
 
     def _parse_headers(self, block: bytes) -> _Headers:
         """Validate the header fields that llhttp has parsed from `block`, and convert them to a `_Headers`. Raises Problem."""
-        # llhttp accepts whitespace before the first header, and NUL bytes. A server must reject both (RFC 9112, Section 2.2, and
-        # RFC 9110, Section 5.5).
+        # llhttp accepts whitespace before the first header, and NUL bytes. A server must not accept either unchanged (RFC 9112,
+        # Section 2.2, and RFC 9110, Section 5.5).
         if block[0] in b" \t" or 0 in block:
             raise _bad_request("a header is not valid in HTTP/1.1: it begins with white space, or contains NUL")
         if len(self._fields) > HEADERS_COUNT:
