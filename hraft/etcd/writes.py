@@ -2,7 +2,7 @@
 
 etcd responds to a write only after the member that received the request has applied the write. Clients rely on this: they expect
 serializable reads to show their own writes, and they expect revisions never to decrease. Because the writes wait, a response that
-is built from this node's local data never has to wait.
+is built from this node's local data meets these expectations without waiting itself.
 """
 
 from __future__ import annotations

@@ -62,7 +62,7 @@ class ConnectionPriority(IntEnum):
 
     #: The client has not made a request yet.
     NEW = 0
-    #: The client has made a request, but none that earns a higher priority.
+    #: The client has made a request, but none that earns a higher priority. A higher priority can also drop back to this one.
     ASKED = 1
     #: The connection is busy or closing, and its client is not known to be authenticated. A connection never stores this value;
     #: only its `turn` property returns it.
@@ -99,8 +99,8 @@ class Patterns(msgspec.Struct, frozen=True):
 
     Any client can send a matching request, so a match does not prove that the client is authenticated.
 
-    The regular expressions match the first raw bytes of a request, because parsing is a large part of the work that a busy node
-    postpones.
+    The regular expressions in `renewals` and `guests` match the first raw bytes of a request, because parsing is a large part of
+    the work that a busy node postpones.
     """
 
     #: Lease renewals, and related requests such as revocations. A busy node serves them first, and a node at its connection limit
@@ -108,7 +108,7 @@ class Patterns(msgspec.Struct, frozen=True):
     renewals: tuple[bytes, ...] = ()
     #: Requests other than renewals that are served on a guest connection.
     guests: tuple[bytes, ...] = ()
-    #: The paths that an HTTP/2 guest connection may call.
+    #: Regular expressions for the paths that an HTTP/2 guest connection may call.
     guest_paths: tuple[bytes, ...] = ()
     #: Path prefixes (not regular expressions). A user's HTTP/1 request for such a path raises the connection's priority to
     #: SERVED, if the response status is below 400, or is 404, 409 or 412.
@@ -183,8 +183,8 @@ class IdleConnections(Generic[C]):
             if now - since_seconds >= kept_seconds:
                 return connection
             if standing is NEW and not has_logins:
-                # Close nothing while a young NEW connection exists, so that a burst of new connections does not displace clients
-                # that have already made requests.
+                # Even the oldest NEW connection is too young to be closed. Close nothing, so that a burst of new connections does
+                # not displace clients that have already made requests.
                 return None
         return None
 

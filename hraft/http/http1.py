@@ -206,7 +206,7 @@ class HttpConnection(protocol.Protocol):
         self._checked_bytes: int | None = None
         #: Whether `_serve` is running. If so, its loop starts the next request, and `_answered` must not call it again.
         self._is_serving = False
-        #: The call that continues with pipelined requests, or with a large response, after other clients have been served.
+        #: The call that continues with buffered requests, or with a large response, after other clients have been served.
         self._later: PostponedCall | None = None
         #: Close the connection after the current response.
         self._is_last = False
@@ -391,7 +391,7 @@ class HttpConnection(protocol.Protocol):
     def is_busy_for_user(self) -> bool:
         """Whether a request of an authenticated user (any client, if authentication is off) is being answered.
 
-        A streaming response always counts, because no streaming endpoint is open to anonymous clients.
+        A streaming response always counts, because all HTTP/1 streaming endpoints require a login if authentication is on.
         """
         return self._state is STREAMING or (self._current_request is not None and self._sender.is_user)
 
@@ -448,6 +448,8 @@ class HttpConnection(protocol.Protocol):
     def _serve(self, began_seconds: float | None = None) -> None:
         """Answer the buffered requests in order, until a response is asynchronous or this connection's time slice is used up.
 
+        Answering also stops while the write buffer is full, or while a large response is still being sent.
+
         `began_seconds` is when the time slice began; the default is now.
         """
         self._is_serving = True
@@ -500,7 +502,8 @@ class HttpConnection(protocol.Protocol):
     def _check_head(self) -> None:
         """Check an incomplete request, so that it can be refused before its body arrives.
 
-        Raises Problem if the client lacks permission, or if the request does not fit within the memory limit.
+        Raises Problem if the client lacks permission, or if the request does not fit within the memory limit. If the permission
+        check is asynchronous, `_head_checked` handles its result instead.
         """
         requests = self._requests
         if requests.size_bytes > self._memory.uncounted_bytes and not self._count():
@@ -555,7 +558,7 @@ class HttpConnection(protocol.Protocol):
             if self._standing < (HOLDING if is_renewal else SERVED) and not self._is_half_closed:
                 self._standing = max(self._standing, self._admission.standing_after(request.path, response.status, is_renewal))
         elif self._standing is NEW or now - self._user_seen_seconds >= KEPT_SECONDS[self._standing]:
-            # Lower the priority: requests without a login do not prolong a priority that a user has earned. Otherwise, a deleted
+            # Requests without a login earn only ASKED, and do not prolong a priority that a user has earned. Otherwise, a deleted
             # user could protect the connection from eviction forever by sending such requests.
             self._standing = ASKED
         common = self._common
