@@ -50,7 +50,7 @@ class WatchStream:
         self._query = list(query)
         #: The revision up to which all changes have been delivered. Without `since`, it is None until the first connection.
         self.revision = since
-        #: The id of the cluster to which `revision` refers.
+        #: The cluster to which `revision` refers, as reported by `Response.cluster`.
         self.cluster = caller.endpoints.cluster
         self._reconnect_timeout_seconds = reconnect_timeout_seconds
         self.scope = scope
@@ -97,8 +97,8 @@ class WatchStream:
     async def mark(self) -> None:
         """Record the cluster's current revision as the starting point of a watch that has not connected yet.
 
-        This uses an ordinary read, to avoid opening a watch connection that may never be read. Errors are ignored here; they
-        surface when the application first iterates over the watch.
+        This uses an ordinary read, to avoid opening a watch connection that may never be read. Errors are ignored here. If the
+        problem persists, it surfaces when the application first iterates over the watch.
         """
         if self.revision is not None or self.marked_revision is not None or self._is_reading or self.is_closed:
             return

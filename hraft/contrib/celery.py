@@ -45,7 +45,7 @@ _WAIT_SECONDS = 1.0
 _WAITING_PAUSE_SECONDS = 0.01
 #: The pause before the next tick after an error.
 _FAILURE_PAUSE_SECONDS = 1.0
-#: The pause before the next tick after the cluster has rejected a request, which an operator has to fix.
+#: The pause before the next tick after the cluster has rejected a request, which an operator usually has to fix.
 _REFUSAL_PAUSE_SECONDS = 10.0
 #: A warning is logged if the stored time of a task's last run is more than this far in the future.
 _CLOCK_DIFFERENCE_SECONDS = 60
@@ -363,10 +363,10 @@ def _can_replace(scheduler: Scheduler, configured: object) -> bool:
 
 
 def _warn_of_ignored_settings(app: Celery) -> None:
-    """Warn about `hraft_beat` settings that have no effect, such as uppercase ones.
+    """Warn about `hraft_beat` settings that have no effect, such as the uppercase `HRAFT_BEAT_PREFIX`.
 
-    Celery translates only its own uppercase setting names. This scheduler must not start to read uppercase names either: beats of
-    an old and a new hraft release could then use different prefixes, and so hold separate elections.
+    Celery translates only its own uppercase setting names. This scheduler must not start to read the ignored names either: beats
+    of an old and a new hraft release could then use different prefixes, and so hold separate elections.
     """
     for name in [name for name in map(str, app.conf) if "hraft_beat" in name.lower()]:
         if not any(name.lower().endswith(each) and app.conf.get(each) == app.conf.get(name) for each in _SETTINGS):

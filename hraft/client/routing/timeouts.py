@@ -9,24 +9,25 @@ from msgspec import Struct
 
 from hraft import limits
 
-#: The timeout for the first attempt of a call that can be retried. It doubles after each attempt that times out.
+#: The base timeout for the first attempt of a call that can be retried. It doubles after each attempt that times out.
 CLIENT_FIRST_ATTEMPT_SECONDS = 2.0
-#: The timeout for the first attempt while the nodes have been responding quickly. It is long enough for the cluster to replace an
-#: unresponsive leader.
+#: The timeout for the first attempt while the nodes have been responding quickly. It is normally long enough for the cluster to
+#: replace an unresponsive leader.
 CLIENT_QUICK_ATTEMPT_SECONDS = 1.0
 #: `CLIENT_QUICK_ATTEMPT_SECONDS` is extended by this much for each concurrent call, so that a burst of calls is not mistaken for
 #: an unresponsive node.
 _SECONDS_PER_CALL = 0.005
 #: `CLIENT_QUICK_ATTEMPT_SECONDS` is also extended by this much for each byte of the request body.
 _SECONDS_PER_BYTE = 1 / (256 * 1024)
-#: The minimum timeout of an attempt. Opening a TLS connection to another continent takes about this long.
+#: The minimum timeout of an attempt, unless the call's time limits are shorter. Opening a TLS connection to another continent
+#: takes about this long.
 CLIENT_SHORTEST_ATTEMPT_SECONDS = 0.5
 CLIENT_RETRY_FIRST_SECONDS = 0.05
 CLIENT_RETRY_LAST_SECONDS = 1.0
 #: The backoff for a node at its limit of connections or watches stops growing after this many passes over the nodes.
 _BUSY_ROUNDS_COUNT = 4
-#: Close to the deadline of a foreground call, an attempt may use only this fraction of its time if no node responds at all. The
-#: rest is left for further attempts; see `Timeouts.abandon_time`.
+#: Close to the deadline of a foreground call, an attempt normally uses only this fraction of its time if no node responds at all.
+#: The rest is left for further attempts; see `Timeouts.abandon_time`.
 _PATIENT_SHARE = 0.35
 
 
@@ -129,9 +130,10 @@ def attempt_seconds(
 
 
 def pause_seconds(rounds_count: int, chance: float) -> float:
-    """Return the exponential backoff, in seconds, after `rounds_count` unsuccessful passes over the nodes.
+    """Return the exponential backoff, in seconds, after an unsuccessful pass over the nodes.
 
-    `chance` is a random number in [0, 1). It adds jitter, so that clients do not retry at the same moment.
+    `rounds_count` is the number of earlier passes, so it is 0 after the first pass. `chance` is a random number in [0, 1). It
+    adds jitter, so that clients do not retry at the same moment.
     """
     longest = min(CLIENT_RETRY_LAST_SECONDS, CLIENT_RETRY_FIRST_SECONDS * 2.0 ** min(rounds_count, 16))
     return longest * (0.5 + chance / 2)
@@ -140,7 +142,7 @@ def pause_seconds(rounds_count: int, chance: float) -> float:
 def busy_pause_seconds(asked_seconds: float, rounds_count: int, remaining_seconds: float, chance: float) -> float:
     """Return the backoff, in seconds, after a node at its connection or watch limit has asked to wait `asked_seconds`.
 
-    The backoff grows with `rounds_count`, the number of unsuccessful passes over the nodes, but is capped to leave time for more
-    attempts.
+    The backoff grows with `rounds_count`, which is 0 after the first unsuccessful pass over the nodes. The backoff is capped to
+    leave time for more attempts.
     """
     return min(max(1.0, asked_seconds) * min(1 + rounds_count, _BUSY_ROUNDS_COUNT), remaining_seconds / 8) * (1 + chance)

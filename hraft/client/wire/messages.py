@@ -18,7 +18,7 @@ IDEMPOTENCY_KEY = "Idempotency-Key"
 
 
 class Request(Struct, frozen=True):
-    """An HTTP request. `path` and `query` are percent-encoded. `is_write` means that the request changes replicated state."""
+    """An HTTP request. `path` and `query` are percent-encoded. `is_write` marks a request that may change the cluster's state."""
 
     method: str
     path: str
@@ -36,7 +36,7 @@ class Request(Struct, frozen=True):
     is_streamed: bool = False
     #: The cluster that a write is meant for. Nodes of other clusters reject it.
     cluster: str | None = None
-    #: Whether the request only renews leases. A node serves such requests even at its connection limit.
+    #: Whether the request only renews leases. A node normally serves such requests even at its connection limit.
     is_renewal: bool = False
     #: Whether this is a hedged read: if the response is late and a retry could miss the deadline, a copy of the request is sent
     #: in parallel. Background lease renewals are hedged in the same way.
@@ -61,7 +61,7 @@ class Response(Struct, frozen=True):
 
     @property
     def cluster(self) -> str | None:
-        """The id of the responding node's cluster. None if the header is missing, as from a proxy or an early release."""
+        """The fingerprint of the node's cluster. None if the header is missing, as from a proxy or an early release."""
         return self.headers.get("x-hraft-cluster")
 
     def retry_after_seconds(self, wall_seconds: float) -> float:
@@ -89,7 +89,8 @@ def _unix_seconds(http_date: str) -> float:
 def revision_of(response: Response) -> int | None:
     """Return the revision that a response reports, or None if it reports none.
 
-    For a write, this is the revision of that write. For other requests, it is the current revision of the node's store.
+    For a write that has changed keys, this is the revision of that write. Otherwise, it is normally the current revision of the
+    node's store.
     """
     text = response.headers.get("x-hraft-revision", "")
     return int(text) if text.isdecimal() else None
