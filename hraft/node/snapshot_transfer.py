@@ -37,7 +37,7 @@ class _OutgoingTransfer:
         #: core then starts a new transfer, and a broken file would be read in a tight loop.
         self.failed_reason = ""
         #: `waits_from` is the start of the delay before a chunk is resent or a failure is reported. `progressed_at` is when the
-        #: follower last acknowledged new data.
+        #: follower last acknowledged new data, or when the transfer began.
         self.waits_from = self.progressed_at = now
 
     @property
@@ -206,7 +206,7 @@ class _IncomingTransfer:
     def is_of(self, sender: str, chunk: SnapshotChunk) -> bool:
         """Return whether a chunk belongs to this transfer.
 
-        The chunk may have a later term, because a leader that is re-elected continues sending the same file.
+        The chunk may have a later term, because a leader that is re-elected may continue sending the same file.
         """
         is_same_file = (self.sender, self.snapshot.id, self.total_bytes) == (sender, chunk.snapshot.id, chunk.total_bytes)
         return is_same_file and chunk.term >= self.term
@@ -217,9 +217,9 @@ class SnapshotReceiver:
 
         chunk at 0 --> create a file --> append chunks --> complete --> pass an InstallSnapshot to the Raft core
 
-    A chunk at offset 0 from another leader or of another snapshot starts a new transfer. Any other out-of-order chunk is answered
-    with the offset that the follower needs next. So a transfer recovers from duplicate or reordered chunks, and from a crash of
-    either side.
+    A chunk at offset 0 from another leader or of another snapshot starts a new transfer. Any other out-of-order chunk is normally
+    answered with the offset that the follower needs next. So a transfer recovers from duplicate or reordered chunks, and from a
+    crash of either side.
     """
 
     def __init__(
@@ -319,7 +319,9 @@ class SnapshotReceiver:
             raise LogCorrupted(f"the file contains {snapshot}, not {receiving.snapshot}")
         self._answer(receiving.sender, receiving.term, receiving.snapshot, next_offset)
         if snapshot is not None:
-            self._complete(receiving)  # This call comes last, because it writes to disk, and a disk failure may halt this node.
+            self._complete(
+                receiving
+            )  # This call comes last, because it may write to disk, and a disk failure may halt this node.
 
     def _complete(self, receiving: _IncomingTransfer) -> None:
         self._receiving = None

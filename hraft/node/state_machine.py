@@ -25,10 +25,10 @@ from hraft.raft.node import RaftNode
 from hraft.raft.types import Configuration, Entry, EntryId, EntryKind, Snapshot
 from hraft.time_budget import APPLY_TURN_SECONDS
 
-#: A node counts as behind while more than this many committed entries remain unapplied after an event loop iteration. It then
-#: delays campaigning for a limited time, so that another voter can become the leader.
+#: A node counts as behind while more than this many committed entries remain unapplied after an event loop iteration. If there
+#: are other voters, the node then delays campaigning for a limited time, so that one of them can become the leader.
 BACKLOG_ENTRIES_COUNT = 10
-#: The most entries that are applied in one event loop iteration. APPLY_TURN_SECONDS also limits the time.
+#: The most entries that are applied in one batch, without returning to the event loop. APPLY_TURN_SECONDS also limits the time.
 APPLY_TURN_ENTRIES_COUNT = 2_000
 SNAPSHOT_RETRY_SECONDS = 10.0
 #: The most entries that log compaction keeps because a follower still needs them, even if that exceeds its usual limit. For
@@ -98,7 +98,10 @@ class Applier:
     # --- entries ---------------------------------------------------------------------------------
 
     def committed(self, entries: tuple[Entry, ...]) -> None:
-        """Queue newly committed entries and start applying them. Each entry is applied exactly once, in log order."""
+        """Queue newly committed entries and start applying them.
+
+        Each entry is applied exactly once, in log order, unless a snapshot from the leader replaces it first.
+        """
         self.queue.extend(entries)
         if self._next_batch is None:
             self._apply_batch()

@@ -15,10 +15,10 @@ class Upgrade:
     """On the leader, raises the cluster's feature level (command format version) once all members support a higher one.
 
     The level is part of the cluster configuration. A release that does not support a level cannot read the entry that raises it,
-    nor any later entry, whether from the leader, from a snapshot or from its own disk. So a node never silently skips a command,
-    even if it runs an older release, was down during the upgrade, or is downgraded afterwards.
+    nor any later entry, whether from the leader, from a snapshot or from its own disk. So a node never silently skips a command
+    of that level, even if it runs an older release, was down during the upgrade, or is downgraded afterwards.
 
-    A new level is used as soon as its entry is committed, because no node of an older release can become the leader after that.
+    A new level is used as soon as its entry is committed, because only nodes that support it can become the leader after that.
     """
 
     def __init__(

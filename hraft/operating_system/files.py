@@ -65,7 +65,7 @@ def fsync(descriptor: int) -> None:
     os.fsync(descriptor)
 
 
-#: Only Linux has `os.fdatasync`. Other systems use `fsync` instead.
+#: macOS and Windows lack `os.fdatasync`, and use `fsync` instead.
 fdatasync = getattr(os, "fdatasync", fsync)
 
 
