@@ -15,8 +15,8 @@ from hraft.raft.node import RaftNode
 from hraft.raft.types import Envelope, InstallSnapshot, Role, Snapshot
 from hraft.storage.snapshots import ReceivedSnapshot, SnapshotFile
 
-#: A snapshot chunk is sent again if the follower has not responded for this long. The time only counts once the chunk is no
-#: longer in transit, that is, once it has arrived or was lost.
+#: A snapshot chunk is sent again if the follower has not responded for this long. For a large chunk, the time only counts once
+#: the chunk is no longer in transit, that is, once it has arrived or was lost.
 SNAPSHOT_RESEND_SECONDS = 0.5
 #: A transfer is aborted after this long without progress.
 SNAPSHOT_TRANSFER_TIMEOUT_SECONDS = 30.0
