@@ -22,7 +22,7 @@ entry, is not in `ready.send` yet. The node holds such a message back until `sav
 See `RaftState.send_after_persist`, which implements "persist before responding to RPCs" (Section 3.8).
 
 Section numbers refer to Diego Ongaro's dissertation, "Consensus: Bridging Theory and Practice" (2014). This table lists
-each module with the rules and the sections that it implements:
+the main modules with the rules and the sections that they implement:
 
     election.py     pre-vote, votes, who may campaign           3.4, 3.6.1, 9.6
     leader.py       replication, commit index, transfer         3.5, 3.6.2, 3.10

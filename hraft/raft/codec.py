@@ -138,6 +138,8 @@ def _decode_commands(data: bytes) -> tuple[Entry, ...] | None:
 def check_command(command: bytes) -> None:
     """Raise BadCommand unless `command` is one line of valid JSON, within the limits on size and nesting depth.
 
+    A command must also not begin or end with whitespace.
+
     The nesting depth is checked explicitly instead of relying on Python's recursion limit. Every node must be able to decode the
     command later, however deep its call stack is at that time.
     """

@@ -18,9 +18,9 @@ from hraft.raft.types import (
     TimeoutNow,
 )
 
-#: For this many election timeouts after its last contact with a leader, a node that could not serve clients yet (`is_behind`)
-#: leaves elections to the other voters, if there are any. That is long enough for two elections, in case the first one ends in a
-#: split vote.
+#: For up to this many election timeouts after its start or its last contact with a leader, a node that could not serve clients
+#: yet (`is_behind`) leaves elections to the other voters, if there are any. That is long enough for two elections, in case the
+#: first one ends in a split vote.
 _DEFER_ELECTION_TIMEOUTS_COUNT = 4
 
 
@@ -60,8 +60,7 @@ def may_campaign(state: RaftState) -> bool:
     """Return whether this node may start an election.
 
     It must be a voter, or have been one until a configuration change that is not yet committed. Its disk must not be stalled, and
-    it must not be installing a snapshot. Also, no leader's committed entries may have conflicted with its log
-    (`contradicted_index`).
+    it must not be installing a snapshot. Also, no leader may have contradicted its log (`contradicted_index`).
     """
     if state.contradicted_index:
         return False

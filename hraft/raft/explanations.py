@@ -10,7 +10,7 @@ from hraft.raft.types import Entry, PreVote, RequestVote
 
 
 def explain_vote(state: RaftState, candidate: str, request: PreVote | RequestVote, is_granted: bool = False) -> None:
-    """Store in `state.decision` why this node granted or refused a vote. A resent request produces the same text."""
+    """Store in `state.decision` why this node granted or refused a vote. A resent request normally produces the same text."""
     kind = "pre-vote" if isinstance(request, PreVote) else "vote"
     if is_granted:
         state.decision = f"granted {candidate} its {kind} for term {request.term}: the log of {candidate} is up to date"
@@ -43,7 +43,7 @@ def explain_drop(state: RaftState, theirs: Entry) -> None:
 def explain_replacement(state: RaftState, snapshot_index: int) -> None:
     """Store in `state.decision` that a snapshot replaces the whole log, unless the log is empty.
 
-    That message does not state which of the replaced entries the snapshot contains.
+    The stored text does not state which of the replaced entries the snapshot contains.
     """
     if state.log.last_index:
         snapshot = f"a snapshot of the leader {state.leader_id} up to entry {snapshot_index}"
