@@ -254,7 +254,7 @@ def objection_to_host(certificate: x509.Certificate, host: str) -> str:
 def is_common_name(certificate: x509.Certificate, host: str) -> bool:
     """Return whether a certificate has no DNS alternative names, and its common name matches `host`.
 
-    OpenSSL accepts such a certificate, and so do Python and curl.
+    OpenSSL accepts such a certificate, and so do Python and curl. An IP address never matches.
     """
     try:
         alternatives = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -381,8 +381,8 @@ def _chain(found: Sequence[x509.Certificate], key: Any) -> tuple[x509.Certificat
         # Skip a certificate whose public key cannot be parsed. It cannot match `key`, which was parsed successfully.
         with suppress(UnsupportedAlgorithm, ValueError):
             if _public(certificate.public_key()) == _public(key.public_key()):
-                # Reverse the certificates before the match: a file that begins with the CAs usually lists the chain from the root
-                # down.
+                # Reverse the certificates that precede the match: a file that begins with the CAs usually lists the chain from
+                # the root down.
                 return (certificate, *reversed(found[:position]), *found[position + 1 :])
     return ()
 
@@ -418,7 +418,7 @@ def _check_time(where: str, certificate: x509.Certificate, now: float) -> None:
 
 
 def _objections_to_others(others: Sequence[x509.Certificate], now: float) -> Iterator[str]:
-    """Yield a warning for each expired intermediate certificate.
+    """Yield a warning for each expired certificate in `others`, which are normally intermediate certificates.
 
     This is not an error, because the other end may be able to build a different path to a CA that it trusts.
     """

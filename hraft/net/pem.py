@@ -13,8 +13,8 @@ from collections.abc import Iterator
 PEM_FILE_BYTES = 1024 * 1024
 
 _BEGIN = re.compile(r"-----\s*BEGIN\s+([A-Z0-9 ]*[A-Z0-9])\s*-----")
-#: What is removed before base64 decoding: whitespace, invisible characters, and literal `\n` escapes, which remain when a file
-#: was quoted for JSON or for an environment variable.
+#: What is removed before base64 decoding: characters outside the base64 alphabet, such as whitespace and invisible characters,
+#: and literal `\n` and `\r` escapes, which remain when a file was quoted for JSON or for an environment variable.
 _NOT_BASE64 = re.compile(r"\\[nr]|[^A-Za-z0-9+/=]")
 _TRUSTED = "TRUSTED CERTIFICATE"
 _CERTIFICATES = ("CERTIFICATE", "X509 CERTIFICATE", _TRUSTED)
@@ -22,7 +22,10 @@ _KEYS = ("PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", "DSA PRIVATE KEY", 
 
 
 def certificates_in(data: bytes) -> list[str]:
-    """Return each certificate in a file as a PEM block. Raises ValueError if there is none, or if one is damaged."""
+    """Return each certificate in a file as a PEM block.
+
+    Raises ValueError with the reason, for example if there is no certificate, or if a block is damaged.
+    """
     found = []
     for label, body in _blocks(data):
         if label in _CERTIFICATES:
@@ -37,7 +40,10 @@ def certificates_in(data: bytes) -> list[str]:
 
 
 def key_in(data: bytes) -> str:
-    """Return the first private key in a file as a PEM block. Raises ValueError if it is missing, encrypted or damaged."""
+    """Return the first private key in a file as a PEM block.
+
+    Raises ValueError with the reason, for example if the key is missing or encrypted.
+    """
     for label, body in _blocks(data):
         if label in _KEYS:
             if "ENCRYPTED" in label or "ENCRYPTED" in body:

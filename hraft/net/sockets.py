@@ -28,9 +28,9 @@ from hraft.operating_system.network import TCP_NOTSENT_LOWAT, allow_address_reus
 
 #: The listen backlog: how many connections the kernel queues while the reactor is too busy to accept them.
 BACKLOG_CONNECTIONS_COUNT = 4096
-#: How many client connections a port accepts in one event loop iteration. A port at its connection limit aborts the same number,
-#: and their sockets stay open until the next iteration. The 64 spare file descriptors in `limits.RESERVED_FILES_COUNT` cover
-#: those sockets.
+#: The most client connections that a port accepts in one event loop iteration. A port at its connection limit may abort the same
+#: number, and their sockets stay open until the next iteration. The 64 spare file descriptors in `limits.RESERVED_FILES_COUNT`
+#: cover those sockets.
 ACCEPTED_CONNECTIONS_COUNT = 32
 #: Like ACCEPTED_CONNECTIONS_COUNT, but for connections from other nodes.
 ACCEPTED_PEERS_COUNT = 4
@@ -230,10 +230,10 @@ _CONNECTIONS = (tcp.Server, tcp.Connection)
 
 
 def send(transport: Any, data: bytes) -> None:
-    """Send data to the socket immediately, unless the transport still has buffered data.
+    """Send data to the socket immediately, unless the transport still has buffered data or is closing.
 
-    Whatever cannot be sent now is passed to `transport.write`, and is sent later. For a transport that is not plain TCP, for
-    example with TLS, that is all of the data.
+    Whatever cannot be sent now is passed to `transport.write`, and is sent later. For a transport that is not a plain TCP or UNIX
+    connection, for example with TLS, that is all of the data.
     """
     if (
         isinstance(transport, _CONNECTIONS)
@@ -252,8 +252,8 @@ def send(transport: Any, data: bytes) -> None:
 def close_now(transport: Any, clock: IReactorTime) -> None:
     """Close a connection before the reactor polls again, without waiting for the other end.
 
-    A plain TCP connection without buffered data is closed normally. Any other connection is aborted, which resets it, so the
-    other end may lose data that was already sent.
+    A plain TCP or UNIX connection is closed normally, unless it has buffered data or is already closing. Any other connection is
+    aborted, which resets it, so the other end may lose data that was already sent.
     """
     if (
         isinstance(transport, _CONNECTIONS)
@@ -306,7 +306,7 @@ def set_dead_peer_timeout(transport: Any, seconds: float) -> None:
 
 
 def enable_options(transport: Any, *setters: str) -> None:
-    """Call each named setter of a transport, such as `setTcpNoDelay`, with True. UNIX sockets lack them, and are skipped."""
+    """Call each named setter of a transport, such as `setTcpNoDelay`, with True. Skip those that the transport lacks."""
     # macOS refuses to set options on a connection that was reset. The reactor will detect the reset by itself.
     with suppress(OSError):
         for name in setters:

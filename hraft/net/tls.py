@@ -45,8 +45,8 @@ CERTIFICATE_WARNING_INTERVAL_SECONDS = 24 * 3600.0
 
 # --- contexts ---------------------------------------------------------------------------------------
 #
-# All contexts require TLS 1.2 or later and forward secrecy, and do not resume sessions. All connections with the same credentials
-# share one context. Per-connection state is kept in a `Handshake` object, which is the connection's `app_data`.
+# All contexts require TLS 1.2 or later and forward secrecy, and do not resume sessions. Connections with the same credentials and
+# role (server or client) share a context. Per-connection state is kept in a `Handshake`, which is the connection's `app_data`.
 
 
 class Handshake(Protocol):
@@ -283,7 +283,7 @@ class LiveCertificates:
         self.name = name
         self.files = files
         self.credentials = CertificateAndKey()
-        #: Why the files on disk could not be loaded; empty if they are in use.
+        #: Why the files on disk could not be loaded, set when that failure is logged; empty if they are in use.
         self.error = ""
         self._clock = clock
         self._usages = usages
@@ -292,7 +292,7 @@ class LiveCertificates:
         self._wall_clock = wall_clock
         #: The stamp (times, size and inode) of the loaded files. It is empty after a failed load, which forces another attempt.
         self._stamp: _Stamp = ()
-        #: The stamp of the files that last failed to load.
+        #: The stamp of the files that last failed to load. `reload` sets it in advance, so that a failure is logged at once.
         self._invalid_stamp: _Stamp | None = None
         #: When to log that failure. The report is delayed, because a certificate and its key are seldom replaced at the same
         #: moment, and do not match in between.

@@ -1,4 +1,4 @@
-"""TLS connections with a handshake timeout, which verify the other end before any data is sent.
+"""TLS connections with a handshake timeout, which complete any verification of the other end before they send data.
 
     Secured(factory, ...)            wraps the factory of a server
     SecuredEndpoint(endpoint, ...)   wraps a client endpoint: connects after the handshake, or fails with HandshakeFailed
@@ -93,7 +93,7 @@ class SecuredConnection(BufferingTLSTransport):
         self._settle()
 
     def handshake_done(self) -> None:
-        """Record that the handshake is complete. OpenSSL's callback calls this, and with TLS 1.3 it does so more than once."""
+        """Record that the handshake is complete. OpenSSL's callback calls this, with TLS 1.3 possibly more than once."""
         self._is_handshake_done = True
 
     def dataReceived(self, data: bytes) -> None:
@@ -147,7 +147,7 @@ class SecuredConnection(BufferingTLSTransport):
         if timer is not None:
             timer.cancel()
 
-    # --- TCP options: Twisted expects them of every TLS connection, but UNIX sockets lack them -----
+    # --- TCP options: Twisted expects them of every TLS connection, but a transport may lack them ---
 
     def setTcpNoDelay(self, enabled: bool) -> None:
         getattr(self.transport, "setTcpNoDelay", _ignore)(enabled)
@@ -196,8 +196,8 @@ class SecuredConnection(BufferingTLSTransport):
         if not self._is_settled and not self.objection and self._reason is not None:
             self.objection = explain_error(self._reason.value)
         super().connectionLost(reason)
-        # Drop what Twisted keeps after the connection is lost: the unsent data, and the producer. The producer is the wrapped
-        # protocol, which refers back to this object and so forms a reference cycle.
+        # Drop what Twisted keeps after the connection is lost: the unsent data, and the producer. The producer is normally the
+        # wrapped protocol, which refers back to this object and so forms a reference cycle.
         self._producer = None
         self._appSendBuffer = []
         shaken, self._pending_handshake = self._pending_handshake, None

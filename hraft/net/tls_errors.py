@@ -58,7 +58,7 @@ def explain(message: str) -> str | None:
 
 
 def is_rejected_handshake(message: str) -> bool:
-    """Return whether an OpenSSL error proves that the other end rejected the handshake, and so has not read any data.
+    """Return whether an OpenSSL error proves that the other end rejected the handshake, and so has read no application data.
 
     `message` must be in lower case.
     """

@@ -1,6 +1,6 @@
 """A Raft node that runs as a Twisted service and replicates any state machine.
 
-The public interface is `NodeService` in `service.py`.
+The main class of the public interface is `NodeService` in `service.py`.
 """
 
 from hraft.node.interface import ReadLevel

@@ -68,7 +68,7 @@ class ResponseScheduler:
 
 
 class _Timeout:
-    """A timer whose callback is queued in `ResponseScheduler` when it is due. It can be cancelled until the callback runs."""
+    """A timer whose callback is passed to `ResponseScheduler` when it is due. It can be cancelled until the callback runs."""
 
     def __init__(self, answers: ResponseScheduler, seconds: float, time_out: Callable[[], object]) -> None:
         self._time_out: Callable[[], object] | None = time_out
