@@ -44,12 +44,13 @@ JOIN_TIMEOUT_SECONDS = 10.0
 TRANSACTION_OPERATIONS_COUNT = 128
 #: The maximum nesting depth of transactions.
 TRANSACTION_DEPTH = 8
-#: The maximum number of keys that one transaction may compare and read, and their maximum total size.
+#: The maximum number of keys that one transaction may compare and read, and the maximum total size of what it reads.
 TRANSACTION_KEYS_COUNT = 4_000
 TRANSACTION_BYTES = 4 * 1024 * 1024
-#: The maximum number of keys that one request may delete.
+#: The maximum number of keys that one transaction may delete.
 DELETE_KEYS_COUNT = 5_000
-#: The maximum number of leases, for all clients together.
+#: The maximum number of leases, for all clients together. From feature level 2 on, this excludes the leases that were created for
+#: keys with a time to live.
 LEASES_COUNT = 100_000
 #: The maximum number of keys attached to one lease.
 LEASE_KEYS_COUNT = 20_000
@@ -107,7 +108,7 @@ WATCH_LEADERLESS_SECONDS = 5.0
 WATCH_SILENCE_SECONDS = 15.0
 #: An etcd watch of a single key may skip ahead over revisions in which its key is unchanged, but over at most this many. A larger
 #: jump in revisions may come from a restore, which can bring back an old value, so the key only appears unchanged. A restore
-#: leaves a smaller jump only if two restores are less than ten seconds apart.
+#: normally leaves a smaller jump only if two restores are less than ten seconds apart.
 QUIET_REVISIONS_COUNT = 1_000_000
 #: The maximum number of requests in one batch.
 BATCH_REQUESTS_COUNT = 64
@@ -142,7 +143,7 @@ READY_LAG_ENTRIES_COUNT = 1000
 # --- log and snapshots ---------------------------------------------------------------------------
 #: The maximum size of one log entry. One byte of a request body can take up to six bytes in the entry, because of JSON escapes.
 ENTRY_BYTES = 8 * 1024 * 1024
-#: A snapshot is written when the log has grown by this many entries or bytes. For a large store, the limit in bytes is higher
+#: A snapshot is written when the log has grown by this many entries or bytes. For a large store, the limit in bytes can be higher
 #: (see `BackgroundChecks.longest_log_bytes`).
 SNAPSHOT_ENTRIES_COUNT = 100_000
 SNAPSHOT_LOG_BYTES = 64 * 1024 * 1024

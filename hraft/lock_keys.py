@@ -14,7 +14,7 @@ import msgspec
 
 Kind: TypeAlias = Literal["lock", "election"]
 
-#: The maximum size of a value that is parsed as a `LockHolder`. hraft clients never write longer values.
+#: The maximum size of a value that is parsed as a `LockHolder`. hraft clients never write a longer `LockHolder`.
 _HOLDER_BYTES: Final = 16 * 1024
 #: The text fields of a `LockHolder` are truncated to this many characters.
 _TEXT_CHARACTERS_COUNT: Final = 200

@@ -178,7 +178,10 @@ def place_of(http_address: str) -> str:
 
 
 def is_loopback(listening: Address | Endpoint) -> bool:
-    """Return whether only processes on this machine can connect to the address. Host names are not resolved."""
+    """Return whether only processes on this machine can connect to the address, as far as its text shows.
+
+    Host names are not resolved. An endpoint string counts only if it is a Unix socket.
+    """
     if isinstance(listening, Endpoint):
         return listening.kind == "unix"
     host = listening.host
