@@ -57,7 +57,8 @@ class Capacity:
         self._alarms = alarms
         #: On the leader, the error text while full disks leave no majority of the voters with free space. Otherwise empty.
         self.disks_reason = ""
-        #: The largest size of the state machine that the quotas of a majority of the voters allow.
+        #: On the leader, the largest size of the state machine that the quotas of a majority of the voters allow. The quotas of
+        #: unresponsive voters are ignored.
         self._majority_quota_bytes = sys.maxsize
         #: The log entries that may not be applied yet, each as (index, most bytes by which it can grow the state machine).
         self._pending: deque[tuple[int, int]] = deque()
@@ -67,7 +68,7 @@ class Capacity:
         self._is_counting = False
         self._counting = CooperativeScheduler(environment.clock, APPLY_TURN_SECONDS)
         self._alarm_until_seconds = 0.0
-        #: The last log index at startup. It becomes None once the log has been applied up to that index.
+        #: The last log index at startup. If there is a quota, it becomes None once the log has been applied up to that index.
         self._replay_index: int | None = node.state.log.last_index
 
     def tick(self) -> None:

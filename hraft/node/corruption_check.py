@@ -239,7 +239,7 @@ class CorruptionCheck:
                 round_.answers[member] = answer
 
         def not_answered(_: object) -> None:
-            """Leave the member to be polled again. It is down and may come back, or it runs an earlier release."""
+            """Leave the member to be polled again. For example, it is down and may come back, or it runs an earlier release."""
             round_.asked.discard(member)
             round_.pending.discard(member)
 

@@ -82,7 +82,7 @@ class Observers:
         self.leading_term: int | None = None
 
     def add(self, observer: Observer) -> None:
-        """Register an observer. If this node is already the leader, call the observer's `leading` method at once."""
+        """Register an observer. If `leading_term` is already set, pass it to the observer's `leading` method at once."""
         self._observers.append(observer)
         if self.leading_term is not None:
             self._notify_leading(observer, self.leading_term)

@@ -24,8 +24,8 @@ DISK_LOOK_SECONDS = 1.0
 #: The readiness check fails if the node's state may be more than this many seconds out of date.
 READY_AGE_SECONDS = 10.0
 
-#: The kinds of alarms. tests/slow/simulation/test_alarms.py tries every request while each kind is active, and checks that every
-#: table that is keyed by alarm kind lists all kinds.
+#: The kinds of alarms. tests/slow/simulation/test_alarms.py tries every request while each kind is active, and checks that
+#: `ADVICE`, the table of etcd alarm types and the Prometheus alerts list all kinds.
 AlarmKind: TypeAlias = Literal[
     "disk_full",
     "quota_exceeded",
@@ -249,7 +249,7 @@ def _disk(facts: ReadinessInputs) -> Check:
     if facts.has_failed:
         return Check("disk", False, facts.closed_reason)
     full = facts.alarms.get(DISK_FULL)
-    # Report only the part of the detail before the colon. The rest is the OS error, whose file paths must not be public.
+    # Report only the part of the detail before the colon. The rest may be an OS error, whose file paths must not be public.
     return Check("disk", full is None, "writable" if full is None else full.detail.partition(": ")[0])
 
 
@@ -338,5 +338,5 @@ class DiskSpace:
 
 
 def _not_seen(failure: Failure) -> None:
-    """Ignore an OSError from measuring the free space. If the data directory is gone, the next log write will fail anyway."""
+    """Ignore an OSError from measuring the free space. If the data directory is gone, `FileCheck` halts the node."""
     failure.trap(OSError)

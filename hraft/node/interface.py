@@ -12,8 +12,8 @@ from hraft import limits
 from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES
 from hraft.storage.files import DiskUse
 
-#: The most bytes of log entries that are kept although a snapshot covers them. Followers that are slightly behind can catch up
-#: from these entries without receiving the snapshot.
+#: The usual limit on the bytes of log entries that are kept although a snapshot covers them. Followers that are slightly behind
+#: can catch up from these entries without receiving the snapshot.
 KEPT_BYTES = 16 * 1024 * 1024
 #: A higher limit than KEPT_BYTES, for log entries that a snapshot covers but that a follower still needs to catch up.
 NEEDED_BYTES = 256 * 1024 * 1024
@@ -51,7 +51,7 @@ class StateMachine(Protocol):
     def restored(self, lines: Iterable[bytes]) -> StateMachine:
         """Return a new state machine built from the lines of a snapshot, without changing `self`.
 
-        This method is called in another thread. Raise LogCorrupted for invalid lines.
+        This method may be called in another thread. Raise LogCorrupted for invalid lines.
         """
 
 
@@ -122,7 +122,7 @@ class Quota(msgspec.Struct, frozen=True):
 
 
 class BackgroundChecks(msgspec.Struct, frozen=True):
-    """The settings of a node's background checks. All checks are off by default."""
+    """The settings of a node's optional background checks, which are all off by default."""
 
     #: How often the members compare the hashes of their states.
     check_interval_seconds: float | None = None
@@ -133,15 +133,15 @@ class BackgroundChecks(msgspec.Struct, frozen=True):
     #: Measures the disk. It blocks, and may raise OSError.
     disk_use: Callable[[], DiskUse] | None = None
     frees_room: Callable[[bytes], bool] = lambda command: False
-    #: The leader removes a member that has not responded for this long.
+    #: The leader removes a member that has not responded for this long, if the removal is safe.
     reap_after_seconds: float | None = None
     quota: Quota | None = None
     needed_log_bytes: int = NEEDED_BYTES
     #: Once the log has grown by this much while a snapshot is being written or loaded, a follower delays saving entries, and a
     #: leader accepts only commands for which `frees_room` returns true.
     log_growth_bytes: int | None = None
-    #: A snapshot that is due because of the log's size is postponed until the log is as large as the state (as measured by
-    #: `quota`), or has reached this size.
+    #: A snapshot that is due because of the log's size is postponed until the log is as large as the state, or has reached this
+    #: size. The state's size (as measured by `quota`) is that at the last snapshot, or the current size if that is smaller.
     longest_log_bytes: int = 0
     #: Returns whether the feature level (version of the command format) that a command requires depends on the current state.
     #: During an upgrade, a node validates such a command only after it has applied all acknowledged writes.
