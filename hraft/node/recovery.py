@@ -17,8 +17,8 @@ from hraft.node.state_machine import Applier
 from hraft.raft.node import RaftNode
 from hraft.raft.types import EntryId, Role
 
-#: The minimum time between two writes of the commit index to disk. The stored index lets a restarted node reapply its log and
-#: serve stale reads even without a quorum.
+#: The minimum time between two periodic writes of the commit index to disk. The stored index lets a restarted node reapply its
+#: log and serve stale reads even without a quorum.
 COMMIT_NOTE_SECONDS = 0.2
 
 
@@ -44,7 +44,7 @@ class CatchUp:
     def is_done(self) -> bool:
         """Whether the node has reapplied everything that it had applied before the restart.
 
-        For a new node, this becomes true only after contact with a leader.
+        For a new node, this becomes true only after contact with a leader, or after the node has become the leader itself.
         """
         if not self._is_done:
             applied_id, node = self._applier.applied_id, self._node
@@ -55,7 +55,7 @@ class CatchUp:
         return self._is_done
 
     def tick(self) -> None:
-        """Store the commit index on disk, unless it was stored very recently or a write is still in progress."""
+        """Store the commit index if it has advanced, unless it was stored very recently or a write is still in progress."""
         if self._clock.seconds() >= self._not_before and not self._is_writing:
             self.note()
 

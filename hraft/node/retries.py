@@ -92,8 +92,8 @@ class Retries:
     ) -> Deferred[_T]:
         """Retry a failed request by calling `attempt(*arguments)` until `deadline`, as long as a retry is safe and may help.
 
-        This method is an errback. It passes `failure` on unchanged if it makes no retry. An attempt that is still in progress at
-        the deadline fails with the exception class `late`.
+        This method is an errback. It passes `failure` on unchanged if it makes no retry. A retry that is still in progress at the
+        deadline fails with the exception class `late`.
         """
         if not failure.check(*_NOT_EXECUTED) or failure.check(*_FINAL) or len(self._waiting) >= WAITING_REQUESTS_COUNT:
             # Return the failure instead of raising it. Raising would create a reference cycle through this frame, which would
@@ -198,7 +198,8 @@ class LostCommands:
     ) -> Deferred[NoReturn]:
         """Handle an OutcomeUnknown failure by waiting for the log to show the command's outcome, or for `deadline` to pass.
 
-        The deadline is checked once per election timeout, so the wait can end that much later.
+        The deadline is checked once per election timeout, so the wait can end that much later. It can also end early, for
+        example if this node can reach neither a leader nor a majority of the voters.
 
         The returned Deferred always fails. It fails with ProposalDropped if the command was certainly not executed. Otherwise it
         fails with the original error, even if the command is in the log, because that entry could be an identical command of
