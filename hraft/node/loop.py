@@ -44,7 +44,7 @@ class Loop:
         """Start the periodic ticks.
 
         Ticks that are missed while the process is paused, for example by garbage collection, are skipped. So after a pause, the
-        node reads its waiting messages before its timeouts can expire.
+        node normally reads its waiting messages before its election timeout expires.
         """
         self._ticking.start(self._tick_seconds, now=False)
         self.wake()

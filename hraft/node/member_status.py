@@ -40,11 +40,11 @@ _REPORTED_KINDS: Final = tuple(kind for kind in ADVICE if kind not in (USERS_MIS
 class MemberStatus(msgspec.Struct, frozen=True):
     """A member's replication progress, as seen by the leader."""
 
-    #: The index of the last entry that the member has persisted. None until the member has responded to the current leader.
+    #: The index of the last entry that the member has persisted. None until the current leader has learned that index.
     match_index: int | None
-    #: How many entries the member lacks. None until the member has responded to the current leader.
+    #: How many entries the member lacks. None while `match_index` is None.
     lag_entries: int | None
-    #: The time since the member last responded.
+    #: The time since the member last responded. If it has not responded yet, the time since this leader began to contact it.
     silent_seconds: float
 
 
@@ -152,8 +152,8 @@ class StatusExchange:
     def tick(self) -> None:
         """Exchange alarms with the leader while there are any, and discard expired reports of other members.
 
-        A follower reports at a fixed interval, and also at once after an election or when one of its alarms begins or ends. The
-        leader raises an alarm here if members have lost data.
+        A follower reports at a fixed interval, and also at once after an election or when an alarm that it reports begins or
+        ends. The leader raises an alarm here if members have lost data.
         """
         now, alarms = self._clock.seconds(), self._alarms
         self._report_lost_data(now)

@@ -1,7 +1,7 @@
 """The leader's handling of membership requests: joining, promoting and removing nodes, and transferring leadership.
 
-`hraft.raft.membership` decides which changes are safe. This module decides what to wait for, and for how long. All requests are
-idempotent: a request for a change that is already done succeeds at once.
+`hraft.raft.membership` decides which changes are safe. This module decides what to wait for, and for how long. Requests are safe
+to repeat: a request for a change that is already done normally succeeds at once.
 """
 
 from __future__ import annotations
@@ -27,8 +27,9 @@ from hraft.raft.types import Configuration, EntryId, Role
 def id_to_join(name: str, configuration: Configuration, choose: Callable[[int, int], int]) -> str:
     """Return the Raft id under which a node with an empty data directory can join with the given name.
 
-    The id of a voter or a former member is never reused, because the joining node lacks the votes and entries that were recorded
-    under that id. Such a name gets a new id with a random suffix. A learner has never voted, so its id can be reused.
+    The id of a voter or a former member is not reused, because the joining node lacks the votes and entries that were recorded
+    under that id. Such a name gets a new id with a random suffix. A learner's id can be reused, because a learner has not counted
+    towards any quorum.
 
     Below feature level 1, the id always equals the name, because hraft 0.1 could not restart with a suffixed id.
     """
@@ -125,7 +126,7 @@ class JoinRequests:
         self.pending = [joiner for joiner in self.pending if not joiner.deferred.called]
 
     def tick(self) -> None:
-        """Retry the joins that had to wait for another membership change, and end those whose deadline has passed."""
+        """Retry the joins that were refused temporarily, and end those whose deadline has passed."""
         now = self._clock.seconds()
         for joiner in self.pending[:]:
             if joiner.refused is not None:
@@ -428,8 +429,9 @@ class MembershipChanges:
     async def _transfer_away(self) -> None:
         """Try to transfer leadership to another voter, because this leader is about to be removed.
 
-        Raises NotLeader if the transfer succeeds, so that the request is retried on the new leader. Returns normally if the
-        transfer fails; this leader then removes itself, and steps down once the removal is committed.
+        Raises ChangeRefused if the removal is not allowed. Raises NotLeader if the transfer succeeds, so that the request is
+        retried on the new leader. Returns normally if the transfer fails; this leader then removes itself, and steps down once
+        the removal is committed.
         """
         node = self._node
         await self._retry(lambda: node.check_removal(node.state.node_id))
@@ -519,7 +521,7 @@ class DeadMemberRemoval:
         #: How long this node has led in that term, not counting long pauses of this process.
         self._seconds = 0.0
         self._checked_at = clock.seconds()
-        #: For each member, the value that `_seconds` had when the member last responded.
+        #: For each member, the value of `_seconds` at the last check that found it responsive, or else at its first check.
         self._heard_at: dict[str, float] = {}
         #: For each member that could not be removed, the last reason. It is kept so that the same reason is logged only once.
         self._refusals: dict[str, str] = {}

@@ -1,4 +1,4 @@
-"""Linearizable reads (Section 6.4): pending reads, the leader's lease, and a bound on how stale this node's state is.
+"""Linearizable reads (Section 6.4): pending reads, the leader's lease, and an estimate of how stale this node's state is.
 
 The heartbeat rounds with which a leader confirms that it still leads are in `hraft.raft.read_index`.
 """
@@ -193,8 +193,9 @@ def lease_seconds(timing: Timing) -> float:
 class LeaderLease:
     """The period during which this leader may serve reads without contacting the other nodes (Section 6.4.1).
 
-    Once a majority has acknowledged a round of heartbeats, no other leader was elected before that round was sent, and none will
-    be for an election timeout afterwards. The lease therefore starts at a time that is taken just before the round is sent.
+    Once a majority has acknowledged a round of heartbeats, no other leader was elected before that round was sent. None will be
+    for an election timeout after it was sent, apart from the exceptions in `RaftNode.may_hold_lease`, such as a leadership
+    transfer. The lease therefore starts at a time that is taken just before the round is sent.
 
     The lease is measured with the clock and not in ticks, because the clock keeps running while the process is paused.
     """
