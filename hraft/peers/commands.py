@@ -60,7 +60,7 @@ class _LeaderId(Exception):
 
 
 class _RemovalIndex(Exception):
-    """Represents NodeRemoved on the wire. The message is the index of the entry that removed the node."""
+    """Represents NodeRemoved on the wire. The message is the error's `index`."""
 
 
 class _TemporaryRefusal(Exception):
@@ -162,7 +162,7 @@ class Ping(PeerCommand):
 class Active(PeerCommand):
     """Report that the sender has started to vote or acknowledge entries.
 
-    Peers then reject other copies of the sender's data directory (see `hraft.peers.transport`).
+    Peers use this to detect copies of the sender's data directory (see `hraft.peers.transport`).
     """
 
 
@@ -216,7 +216,7 @@ class ShareView(PeerCommand):
 
 
 class ShareSightings(PeerCommand):
-    """Report nodes of other clusters to a member, and ask whether that member serves clients."""
+    """Report nodes of other clusters to a member, and ask whether the cluster has begun to serve clients."""
 
     arguments = [(b"request", Fields(interface.ShareSightings))]
     response = [(b"response", Fields(interface.ServingState))]
