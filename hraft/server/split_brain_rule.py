@@ -1,8 +1,8 @@
 """The rule for split brain: what a node does when another cluster responds at an address in --join. This module does no I/O.
 
 Each restore or recovery creates a new cluster, while the old cluster may still be running or may come back. The nodes cannot tell
-a necessary recovery from an accidental restore. **So hraft never chooses between two clusters that both have writes. The operator
-does.**
+a necessary recovery from an accidental restore. **So hraft never chooses between two clusters that both have writes and are
+serving clients. The operator does.**
 
 The rule uses these terms:
 

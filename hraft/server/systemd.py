@@ -29,8 +29,8 @@ _log = Logger()
 class SupervisorStatus(msgspec.Struct, frozen=True):
     """The state of a node, as reported to systemd.
 
-    `is_started` is true once the node has found a leader. `is_working` is true while its liveness checks pass. `words` is the
-    text that `systemctl status` shows.
+    `is_started` is true once the node has finished starting, which normally includes finding a leader. `is_working` is true
+    while its liveness checks pass. `words` is the text that `systemctl status` shows.
     """
 
     is_started: bool
@@ -124,7 +124,7 @@ class SystemdNotifier(Service):
 def supervision(
     clock: IReactorTime, look: Callable[[], SupervisorStatus], environment: MutableMapping[str, str] = os.environ
 ) -> SystemdNotifier | None:
-    """Return the service that reports to systemd, or None if the environment does not request notifications.
+    """Return the service that reports to systemd, or None if NOTIFY_SOCKET is unset, empty or not a supported address.
 
     Removes NOTIFY_SOCKET, WATCHDOG_USEC and WATCHDOG_PID from the environment, so that child processes do not inherit them.
     """

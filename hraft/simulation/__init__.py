@@ -1,6 +1,6 @@
 """Deterministic simulation of a whole cluster in one thread: real nodes on a simulated clock, network and disk.
 
-The code calls one simulation run a "world". A seed determines everything that happens in it.
+The code calls one simulation run a "world". A seed determines its random choices.
 
 - `machine` is the simulator itself. It can be read without the other packages.
 - `checks` observes a simulation run, and checks the safety properties.

@@ -132,7 +132,7 @@ def shrink(
 
 
 def _smaller(failure: WorldResult) -> Iterator[Selection]:
-    """Yield variants of the failed run's parameters, each reduced in one respect. The largest reductions come first."""
+    """Yield variants of the failed run's parameters, each reduced in one respect, roughly the largest reductions first."""
     selection, shape = failure.selection, failure.shape
     assert isinstance(selection, Selection)
     if selection.seconds > _SHORTEST_SECONDS:
@@ -245,8 +245,8 @@ def _run_many(options: argparse.Namespace, out: TextIO) -> int:
 def _results(options: argparse.Namespace, begin: float) -> Iterator[WorldResult]:
     """Run simulations in parallel processes, and yield each result.
 
-    With --twice, both runs of a seed are submitted together. They then probably run in different processes, which have different
-    string hashes, so comparing them reveals a dependence on hash order.
+    With --twice, both runs of a seed are submitted together. If --jobs is above 1, they probably run in different processes,
+    which have different string hashes, so comparing them can reveal a dependence on hash order.
     """
     deadline = float("inf") if options.minutes is None else begin + 60 * options.minutes
     last = float("inf") if options.seeds is None and options.minutes is not None else options.first + (options.seeds or 1)

@@ -39,7 +39,7 @@ class PendingFaults(Observer):
         self.after_save: Callable[[SimulatedNode, Save], None] | None = None
         #: Called once, with the next node that becomes the leader.
         self.after_election: Callable[[SimulatedNode], None] | None = None
-        #: Called once, with the leader, when the next write is acknowledged to a client.
+        #: Called once, with the leader, when the next write is acknowledged to a client while there is a leader.
         self.after_acknowledgement: Callable[[SimulatedNode], None] | None = None
         #: The simulated time until which a requested membership change may still be committed.
         self.member_change_ends_at = 0.0

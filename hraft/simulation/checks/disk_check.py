@@ -1,7 +1,7 @@
 """Checks that a starting node recovers everything that it had saved, after any crash, and that it detects damaged files.
 
 In a crash, a simulated disk can lose writes that were not fsynced. So if a save returns before its data is durable, the check at
-the next start detects the bug.
+the next start can detect the bug.
 """
 
 from __future__ import annotations
