@@ -32,7 +32,7 @@ class ScheduledBackups(Service):
 
     Only the newest `kept_count` backups are kept. A failed backup is logged, shown in `status`, and retried.
 
-    `node()` returns the node to back up, or None until the node has joined its cluster. `run_in_thread` must use a dedicated
+    `node()` returns the node to back up, or None until the node has found its cluster. `run_in_thread` must use a dedicated
     thread, so that a slow backup disk does not delay the node's snapshots.
 
     `report(problem)` is called with the reason if a backup has failed, unless the node could not serve a linearizable read, for
@@ -79,7 +79,7 @@ class ScheduledBackups(Service):
             self._expect_next()
 
     def stopService(self) -> None:
-        """Stop scheduling backups. A backup that does not finish leaves a file behind, which does not count as a backup."""
+        """Stop scheduling backups. A backup that does not finish may leave a file behind, which does not count as a backup."""
         super().stopService()  # type: ignore[no-untyped-call]
         for timer in (self._timer, self._overdue):
             if timer is not None:

@@ -21,7 +21,7 @@ JOIN_POLL_SECONDS = 0.05
 #: A node that is waiting for a leader logs a warning after this time. The delay doubles after each warning.
 SILENCE_SECONDS = 10.0
 #: A node that is still not a member resends its join request after this time, because the request may have been lost. A join
-#: request has no effect if the node is a member already.
+#: request is safe to repeat, even if the node has become a member meanwhile.
 JOIN_RESEND_SECONDS = 20.0
 
 #: While a starting node waits for a leader, it asks the nodes at --join for the members' addresses at this interval.
@@ -42,7 +42,7 @@ _log = Logger()
 class ClusterJoin:
     """Makes a started node a member of its cluster, and keeps the node's address in the cluster configuration up to date.
 
-    Each method returns early once the node has been removed from the cluster.
+    The methods return early if the node learns that it was removed from the cluster.
     """
 
     def __init__(self, clock: IReactorTime, node: NodeService, client: JoinClient | None, is_learner: bool) -> None:
@@ -69,7 +69,7 @@ class ClusterJoin:
         If the node has a log and already is a voter, or a read replica as `is_learner` requests, only look up the members'
         addresses.
 
-        Raises ChangeRefused if the join is rejected, and WrongPeer if the nodes at --join belong to another cluster.
+        A join raises ChangeRefused if it is rejected, and WrongPeer if the nodes at --join belong to another cluster.
         """
         node, client = self._node, self._client
         if client is None or node.removal is not None:
@@ -220,7 +220,7 @@ class ClusterJoin:
         """Return whether this leader should now transfer leadership, so that another leader can verify its new address.
 
         The transfer is delayed, so that other members that have moved can first report their addresses to this leader. The delay
-        doubles after each transfer.
+        doubles after each attempt.
         """
         now = self._clock.seconds()
         if self._led_from_seconds is None:

@@ -33,7 +33,8 @@ from hraft.web.admin.cluster import ClusterClaim
 T = TypeVar("T")
 
 STATUS_TIMEOUT_SECONDS = 3.0
-#: The timeout of a join request. A member responds within JOIN_TIMEOUT_SECONDS, and the extra time allows for network delays.
+#: The timeout of a join request. A member normally responds within JOIN_TIMEOUT_SECONDS, and the extra time allows for network
+#: delays.
 ANSWER_TIMEOUT_SECONDS = JOIN_TIMEOUT_SECONDS + 5.0
 FIRST_PAUSE_SECONDS = 0.1
 LONGEST_PAUSE_SECONDS = 2.0
@@ -241,7 +242,7 @@ class JoinClient:
     async def find_members(self, cluster_id: str) -> ReportedMembers:
         """Ask all nodes at --join once, concurrently, for the members of this cluster. Fails only with CancelledError."""
         answers = await self._ask_all(self._status_of)
-        #: The addresses that the responding nodes report for the voters of their cluster.
+        #: The addresses that the other responding nodes of this cluster report for the voters.
         reported_by_others: dict[str, str] = {}
         #: The address that each other responding node of this cluster reports for itself. It takes precedence over
         #: `reported_by_others`, because it is more recent.
@@ -446,7 +447,7 @@ def _member(document: object) -> tuple[str, str] | None:
 def _check_login(target: Address, answer: JoinResponse) -> None:
     """Raise ChangeRefused if the target rejected this node's credentials, or the host name in the request.
 
-    Such a request is not retried: the retry would fail too, and would count as another failed login.
+    Such a request is not retried: the retry would fail too, and could count as another failed login.
     """
     if answer.code == 401 or answer.body.get("code") == "forbidden":
         advice = "pass a file with the user:password or token of an admin with --join-auth"
@@ -456,7 +457,7 @@ def _check_login(target: Address, answer: JoinResponse) -> None:
 
 
 def ask_over_http(caller: Caller) -> Ask:
-    """Return an `Ask` function that sends its HTTP requests through `caller`, with a timeout and without retries."""
+    """Return an `Ask` function that sends its HTTP requests through `caller`, with a timeout and without failover."""
 
     async def ask(target: Address, path: str, document: dict[str, Any] | None) -> JoinResponse:
         request, seconds = Request("GET", path), STATUS_TIMEOUT_SECONDS

@@ -5,7 +5,8 @@ advances by writing `AdvanceTime` entries to the log.
 
 The store's time must never pass faster than real time, or a key would expire early. The time in an entry was read from the
 leader's clock before any node applied that entry. So each node can safely take the last time that it applied, and count on from
-there with its own clock. A new leader therefore loses no time. Only a restarted node loses the time since the last `AdvanceTime`.
+there with its own clock. A new leader therefore loses only the delay with which it applied that entry. A restarted node also
+loses the time between the last `AdvanceTime` and its restart.
 
 A leader keeps counting from the same starting point for its whole term. If it started over from each entry that it applied, it
 would lose the duration of each commit.
@@ -27,8 +28,8 @@ from hraft.kv.leases import Lease
 from hraft.kv.store import KeyValueStore
 from hraft.node import Applied, NodeService
 
-#: While any key has a deadline, the leader writes the current time to the log at least this often. So a restart of all nodes sets
-#: the store's time back by at most this much.
+#: While any key has a deadline, the leader writes the current time to the log at least this often. So a restart of all nodes
+#: normally delays the expiry of a key by at most this much, plus the downtime.
 LONGEST_INTERVAL_SECONDS = 2.0
 #: The minimum interval at which the leader writes the current time to the log for new keys or for the next deadline, however many
 #: keys there are.
@@ -121,7 +122,7 @@ class KeyExpiry:
 
     def _propose(self) -> None:
         self._next = None
-        if self._due_at() is None:  # The last key with a TTL was deleted after the timer was set.
+        if self._due_at() is None:  # The last key with a TTL was deleted, or lost its TTL, after the timer was set.
             return
         self._is_proposing, self._proposed_at = True, self._clock.seconds()
         command = AdvanceTime(int((self._proposed_at - self._origin_seconds) * 1000))
