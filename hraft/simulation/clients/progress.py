@@ -6,8 +6,8 @@ continue during a healthy period, because a client that is stuck would go unnoti
 - A call with a deadline above 4 s does not fail if one healthy period covered three quarters of its deadline. This also holds if
   each response takes 0.8 s, provided that no node is unresponsive. With a deadline of 30 s, it also holds under overload.
 - A call with a deadline above 4 s does not fail early with `Unavailable` if one healthy period covered the whole call.
-- As exceptions, a write without a session may always fail with `OutcomeUnknown`, and a request that is marked `is_slow` or a call
-  that the client has abandoned may always fail.
+- As exceptions, a write without a session may fail with `OutcomeUnknown`, and a request that is marked `is_slow` or a call
+  that the client has abandoned may fail with either error.
 - A call needs at most 20 s of uninterrupted healthy time. So does writing the checkpoint of a finished `client.once` job, while
   the store is not at its quota.
 - A lease or lock is not lost if one healthy period covered two thirds of the preceding ttl, unless a restore from an older backup
@@ -132,7 +132,7 @@ class Progress:
             )
 
     def is_prompt_since(self, begin_seconds: float) -> bool:
-        """Return whether the cluster has been usable ever since `begin_seconds`, with no fault delaying or refusing requests."""
+        """Return whether no fault is active now, and the cluster has been usable without delays ever since `begin_seconds`."""
         self._calm.observe()
         return self._calm.prompt.is_unbroken_since(begin_seconds) and not self._world.active.has_any(*FAULT_KINDS)
 
@@ -154,8 +154,8 @@ class Progress:
         calm_seconds = calm.seconds_since(began_at_seconds, spans)
         if is_single:
             calm_seconds = max(calm_seconds, calm.seconds_since(began_at_seconds, calm.prompt_or_busy))
-        # A call that fails long before its deadline is too short for the `CALM_SHARE` rule below. So a failure is also a
-        # violation if the cluster was usable during the whole call.
+        # A call that fails long before its deadline is too short for the `CALM_SHARE` rule below. So `Unavailable` from a
+        # single call is also a violation if the cluster was usable during the whole call.
         is_all_calm = is_single and isinstance(error, Unavailable) and calm.plain.is_unbroken_since(began_at_seconds)
         if given_seconds > SHORT_DEADLINE_SECONDS and (is_all_calm or calm_seconds >= CALM_SHARE * given_seconds):
             self._report_violation(

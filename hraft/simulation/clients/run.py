@@ -58,7 +58,7 @@ def run(plan: Plan) -> WorldResult:
             _run_jobs(world, loops)
         except Violation as violation:
             rule, detail = violation.rule, violation.detail
-        # This exception comes from a direct call into hraft. `World` turns exceptions in simulated events into a Violation.
+        # Raised outside any event, such as by a direct call into hraft. `World` turns exceptions in events into a Violation.
         except Exception:
             rule, detail = "unhandled exception", traceback.format_exc()
         return WorldResult(

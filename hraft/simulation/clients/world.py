@@ -96,7 +96,7 @@ class ClientWorld(World, Observer):
         self.story.append(f"{self.clock.now:9.3f}  {text}")
 
     def report_error(self, error: BaseException) -> None:
-        """Report an exception that has ended a task of a simulated application or of its client, which fails the run."""
+        """Fail the run because of an exception, such as one that has ended a task of a simulated application or its client."""
         self.report(error if isinstance(error, Violation) else Violation("unhandled exception", "".join(format_exception(error))))
 
     def add_node(self) -> SimulatedNode:

@@ -83,8 +83,8 @@ class Routes:
 class Servers(Observer):
     """The HTTP servers of all simulated nodes, including nodes that start later, and the connections to these servers.
 
-    `options` is called whenever a node starts. It returns extra keyword arguments for `node_api`, such as a `guard` that
-    authenticates users.
+    `options` is called whenever a node's HTTP server starts. It returns extra keyword arguments for `node_api`, such as a `guard`
+    that authenticates users.
     """
 
     def __init__(self, routes: Routes, options: Callable[[SimulatedNode], Mapping[str, Any]] = lambda node: {}) -> None:
