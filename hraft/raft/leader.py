@@ -227,8 +227,8 @@ def _send_snapshot(state: RaftState, peer: str, progress: Progress) -> None:
 def on_append_entries_response(state: RaftState, peer: str, response: AppendEntriesResponse) -> None:
     """Update a follower's progress from its response.
 
-    A response of the current term, even a rejection, also confirms this node's leadership for pending reads (Section 6.4), unless
-    the follower has lost data.
+    A voter's response of the current term, even a rejection, also helps to confirm this node's leadership for pending reads
+    (Section 6.4), unless the voter has lost data.
     """
     leadership = state.leadership
     if leadership is None or peer not in leadership.progress:
@@ -249,8 +249,8 @@ def on_append_entries_response(state: RaftState, peer: str, response: AppendEntr
     # are a log that ends before an entry that the follower acknowledged, or a voter with an empty log.
     #
     # A delayed response can also report such a short log. So a response that reports a non-empty log is not taken as a sign of
-    # loss if its request is older than the follower's latest acknowledgement (`is_timely` is false). If a delayed response passes
-    # that test, the follower's next response clears `is_wiped` again.
+    # loss if its request is older than the follower's latest acknowledgement (`is_timely` is false). If a voter's delayed
+    # response passes that test, the voter's next response clears `is_wiped` again.
     is_voter = peer in state.configuration.voters
     has_lost = response.last_log_index < max(progress.match_index, int(is_voter))
     if has_lost or progress.is_wiped:
@@ -291,7 +291,7 @@ def on_install_snapshot_response(state: RaftState, peer: str, response: InstallS
         raise BadMessage(f"match index {response.match_index} is past the leader's log")
     progress = leadership.progress[peer]
     progress.ticks_since_contact = 0
-    # The follower's state machine must still load the snapshot. The follower's next heartbeat response updates this flag.
+    # The follower's state machine may still have to load the snapshot. The follower's next heartbeat response updates this flag.
     progress.is_behind = True
     # A nonzero `first_read_round` means that the peer has lost its log as a learner. This response may date from before that
     # loss, so it is not counted. The response to the next heartbeat shows which entries the peer has.

@@ -136,7 +136,8 @@ class Log:
     def last_index_of_term(self, term: int, at_most: int) -> int | None:
         """Return the index of the last entry of `term` at or before the index `at_most`, or None if there is none.
 
-        The leader uses this to find where to resend from, after a follower has reported a conflict in `term`.
+        The leader uses this to find where to resend from, after a follower has reported a conflict in `term`. If `at_most` is
+        before `base`, the index of `base` is used instead.
         """
         end = bisect_right(self._entries, term, hi=max(0, min(at_most, self.last_index) - self.base.index), key=_term)
         index = self.base.index + end
@@ -163,7 +164,7 @@ class PersistenceTracker:
     """Tracks which log entries, term and vote still need saving, which are being saved, and which are on disk.
 
     Changes are written in batches (`Save`), and only one save is in flight at a time. Votes, acknowledgements and commits promise
-    that data is durable. So they depend on this tracker, never on the log in memory (Section 3.8).
+    that data is durable. This tracker, never the log in memory, decides what counts as durable (Section 3.8).
 
     The log can be truncated while a save is in flight, which is an ABA problem:
 

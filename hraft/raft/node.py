@@ -70,7 +70,7 @@ _HANDLERS: dict[type, Callable[[RaftState, str, Any], None]] = {
 def bootstrap_save(node_id: str, address: str, feature_level: int = FEATURE_LEVEL) -> Save:
     """Return the data that the first node of a new cluster must persist before it starts.
 
-    The data is log entry 1: a configuration in which this node is the only voter.
+    The data is the initial term and log entry 1, a configuration in which this node is the only voter.
     """
     configuration = Configuration(voters={node_id: address}, feature_level=feature_level)
     first = new_entry(1, 1, EntryKind.CONFIGURATION, configuration=configuration)
@@ -119,7 +119,7 @@ class RaftNode:
             election.tick(state)
 
     def step(self, envelope: Envelope) -> str | None:
-        """Handle one message from a peer. Return None, or the reason if the message is invalid or this node must not accept it.
+        """Handle one message from a peer. Return None, or the reason if it is dropped as invalid or because of data loss.
 
         No message can make this method raise an exception.
         """
@@ -220,7 +220,7 @@ class RaftNode:
         self.state.is_behind = is_behind
 
     def message_arriving(self, sender: str) -> None:
-        """Record that part of a message from `sender` has arrived, and count that as contact with the sender.
+        """Record that part of a message from `sender` has arrived, which can count as contact with the sender.
 
         On a slow link, heartbeats and their responses are queued behind a large message, so the sender would otherwise seem
         unresponsive. A partial message confirms no read and extends no leader lease, because it does not show when it was sent.
@@ -232,7 +232,7 @@ class RaftNode:
             state.leadership.progress[sender].ticks_since_contact = 0
 
     def leader_disconnected(self) -> None:
-        """Record that this follower has no connection to the leader, so that it starts an election sooner."""
+        """Record that this follower has no connection to the leader, so that an election can start sooner."""
         if self.state.role is Role.FOLLOWER:
             election.leader_disconnected(self.state)
 
@@ -251,8 +251,8 @@ class RaftNode:
     def snapshot_progressed(self, peer: str, snapshot_index: int) -> None:
         """Record on the leader that the transfer of a snapshot to `peer` is making progress.
 
-        Call this at least once per election timeout, or the transfer counts as failed. During the transfer, the leader keeps the
-        log entries after `snapshot_index` (see `first_index_needed`).
+        Call this at least once per election timeout, or the transfer counts as failed. During the transfer, the leader normally
+        keeps the log entries after `snapshot_index` (see `first_index_needed`).
         """
         if self.state.leadership is not None and peer in self.state.leadership.progress:
             self.state.leadership.progress[peer].snapshot_progressed(snapshot_index)
@@ -327,7 +327,7 @@ class RaftNode:
     # --- output ----------------------------------------------------------------------------------
 
     def ready(self) -> Ready | None:
-        """Return the caller's pending work: messages to send, data to persist, entries to apply. None if there is no work."""
+        """Return the caller's pending work, such as messages to send, data to persist and entries to apply, or else None."""
         state, leadership = self.state, self.state.leadership
         if leadership is not None:
             if leadership.reads.waiting:
