@@ -122,14 +122,14 @@ class MessageChecks(Observer):
     def _check_transfer(self, node: SimulatedNode, envelope: Envelope | ChunkEnvelope) -> None:
         if envelope.message.term != node.state.term:
             # This node moved to a later term in the same event loop iteration in which it queued the TimeoutNow message, so a
-            # later leader may have changed its log. There is nothing to check, because the transfer target ignores the outdated
-            # message.
+            # later leader may have changed its log, and there is nothing to check. The transfer target ignores the outdated
+            # message if it has seen the later term.
             return
         last = node.state.log.last
         target, leading = self._nodes[envelope.to], node.state.leadership
         if leading is not None and leading.transfer is None:
             # The leader aborted the transfer in the same event loop iteration, and may have appended entries since. The target
-            # may lack those entries. That is safe, because the other nodes do not elect the target without them.
+            # may lack those entries. That is safe, because the other nodes do not elect a node that lacks committed entries.
             return
         if target.is_wiped and (leading is None or not leading.progress[envelope.to].is_wiped):
             return  # The target's disk was wiped, but the leader cannot have detected that yet.

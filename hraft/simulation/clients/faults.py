@@ -17,7 +17,7 @@ forget           all connections are dropped, and neither end is notified
 lossy            some requests and responses are lost, together with their connections
 lost_responses   most responses are lost together with their connections, but requests arrive
 slow             each packet takes up to a second
-busy             each response takes 0.8 s
+busy             each response takes about 0.8 s
 overload         each response takes seconds
 freeze           one application is paused
 """

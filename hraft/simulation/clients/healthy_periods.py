@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 
 from hraft.simulation.clients.world import ClientWorld
 
-#: The faults that can leave a request or a watch without any response until it times out.
+#: Faults that can leave a request or a watch without any response until it times out.
 _SILENCING_KINDS = ("power", "pause", "partition", "cut", "silent_proxy", "forget")
 
 

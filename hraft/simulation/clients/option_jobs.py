@@ -21,7 +21,7 @@ from hraft.simulation.clients.program import Program
 from hraft.simulation.machine.trace import Violation
 
 _LEVELS: tuple[Level, ...] = ("linearizable", "lease", "stale")
-#: The time within which closing a client must end all its waits. `Client.close` allows two seconds for its final calls.
+#: The time within which closing a client must end all its waits. `Client.close` allows up to two seconds for its final calls.
 _CLOSE_SECONDS = 2.5
 #: Events that are at most this far apart count as simultaneous. Callbacks that wait for nothing still advance the simulated clock
 #: by microseconds, whereas a network packet takes longer than this.

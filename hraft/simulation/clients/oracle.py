@@ -12,7 +12,7 @@
 - Applications share the cache file of a mirror, and restart from it. The file contains the state of the store at the file's
   revision, and this revision never decreases.
 
-Restoring an older backup undoes writes. Leases, locks and jobs that began before such a restore are not checked after it.
+Restoring an older backup undoes writes. Leases, locks and jobs that began before such a restore are exempt from most checks.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ from hraft.kv.records import Record
 from hraft.simulation.clients.history import DATA, History
 from hraft.simulation.machine.trace import Violation
 
-#: The prefix of counter keys. Each write has a unique number, by which the checks recognize its effect in the store. A write to a
-#: counter increments the counter by this number.
+#: The prefix of counter keys. Each `Write` has a unique number, by which the checks recognize its effect in the store. A write to
+#: a counter increments the counter by this number.
 COUNTERS = DATA + b"counter/"
 #: The prefix of keys whose value is the unique number of the write that set them.
 VALUES = DATA + b"value/"

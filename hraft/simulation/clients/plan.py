@@ -7,8 +7,8 @@ from random import Random
 from typing import NamedTuple
 
 PROGRAMS_COUNT = 3
-#: The start times of the bursts of faults. The progress of clients is checked between the bursts, and also during faults that
-#: leave the cluster reachable.
+#: The start times of the bursts of faults. The progress of clients is checked between the bursts, and also during some faults
+#: that leave the cluster reachable.
 BURSTS_AT_SECONDS = (8, 22, 36)
 #: No job begins after this time.
 JOBS_SECONDS = 50.0
@@ -18,12 +18,12 @@ FAULT_KINDS = (
     *("cut", "stale_names", "refusing_proxy", "silent_proxy", "forget", "lossy", "lost_responses", "slow", "overload", "freeze"),
     *("failing_proxy", "busy"),
 )
-#: Faults during which the cluster is still reachable, if the client finds a working route. They are chosen twice as often as
-#: other faults, and usually last long.
+#: Faults during which the cluster is normally still reachable, if the client finds a working route. They are chosen about twice
+#: as often as most other faults, and usually last long.
 _AVOIDABLE_FAULTS = ("stale_names", "refusing_proxy", "silent_proxy", "failing_proxy", "forget", "busy")
 #: Pairs of faults that are injected together, because their combination is the interesting case.
 _PAIRS = (
-    # A lost response leaves the outcome of a write unknown, and the second fault makes the cluster refuse the retry.
+    # A lost response leaves the outcome of a write unknown, and the second fault can make the cluster refuse the retry.
     *(("lost_responses", "old_release"), ("lost_responses", "rights"), ("lost_responses", "full_store")),
     # The proxy's errors arrive quickly, while all responses from nodes are slow.
     ("failing_proxy", "busy"),
@@ -64,8 +64,8 @@ ENDPOINT_MODES = ("all", "one", "balancer", "hidden")
 class Fault(NamedTuple):
     """A planned fault, which starts at `at_seconds` and lasts for `seconds`.
 
-    `node` is the number of the affected node, or None for the node that is the leader when the fault starts. `program` is the
-    number of the affected application. Depending on `kind`, these two fields may be ignored.
+    `node` is the number of the affected node. None means the leader at the time when the fault starts, or node 0 if there is no
+    leader. `program` is the number of the affected application. Depending on `kind`, these two fields may be ignored.
     """
 
     at_seconds: float

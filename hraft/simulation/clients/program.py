@@ -1,6 +1,6 @@
 """`Program`: a simulated application with one real client in its own event loop.
 
-Every call of the client is checked, including the calls that locks, watches and mirrors make internally.
+The client's calls are checked, including the calls that locks, watches and mirrors make internally.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ class Program:
         self.world = world
         self.name = name
         self.ttl_seconds = chance.choice((5, 10, 15))
-        #: The delay before the first job. Some applications start late, so that their clients make their first calls during
-        #: faults.
+        #: The minimum delay before the first job. Some applications start late, so that their clients make their first calls
+        #: during faults.
         self.idle_seconds = chance.choice((0, 0, 0, chance.uniform(8, 24)))
         self._deadline_seconds = chance.choice((5, 5, 30))
         self._is_idempotent = chance.random() < 0.9
@@ -134,7 +134,7 @@ class Program:
         try:
             response = await self._call(request, deadline, **options)
         except (Unavailable, OutcomeUnknown) as error:
-            # Three failures are allowed even while the cluster is usable. The call may have been abandoned, because its scope has
+            # Some failures are allowed even while the cluster is usable. The call may have been abandoned, because its scope has
             # ended. A write without a session cannot be retried after a lost response. A slow request has time for only two
             # attempts.
             is_wanted = (options.get("scope") or self.client._scope).reason is None
@@ -152,7 +152,7 @@ class Program:
         return response
 
     async def _counted_batch_attempt(self, *arguments: Any) -> Response | None:
-        """Send an attempt as part of a batch, and add it to the request count of the current call.
+        """Try to send an attempt as part of a batch, and if it is sent, add it to the request count of the current call.
 
         `_Driver.send` cannot attribute the attempt to the call, because a different task sends the batch.
         """
