@@ -83,10 +83,11 @@ class Progress:
         self.snapshot_ticks = 0
         self.ticks_since_contact = 0
         #: The number of ticks for which entries have been in flight without the follower acknowledging a new one. This is
-        #: separate from `ticks_since_contact`, because a follower with a full disk may still answer heartbeats.
+        #: separate from `ticks_since_contact`, because a follower with a full disk may still answer heartbeats. The count
+        #: restarts if only the link is slow (see `leader.on_append_entries_response`).
         self.ticks_without_progress = 0
         self.sent_commit_index = 0
-        #: The leader ignores responses to heartbeat rounds before this one. It is 0 unless the follower has lost its log as a
+        #: Responses to heartbeat rounds before this one count only as contact. It is 0 unless the follower has lost its log as a
         #: learner, which makes its older responses invalid.
         self.first_read_round = 0
         #: Tracks whether a learner has caught up enough to be promoted. None for a voter.
@@ -116,7 +117,7 @@ class Progress:
 
     @property
     def is_active(self) -> bool:
-        """Whether the follower has responded within the last election timeout, and has not lost any of its log."""
+        """Whether the follower has responded within the last election timeout, and is not a voter that has lost data."""
         return self.ticks_since_contact < self._settings.election_timeout_ticks and not self.is_wiped
 
     def needed_index(self, first_index: int, last_index: int) -> int | None:
@@ -203,7 +204,7 @@ class Progress:
         return True
 
     def snapshot_sent(self, snapshot_index: int) -> None:
-        self.is_match_known = True  # The follower's log is known to end before the snapshot's last entry.
+        self.is_match_known = True  # The follower is known to lack entries that the snapshot covers.
         self._become(ProgressState.SNAPSHOT, self.next_index)
         self.snapshot_index = snapshot_index
         self.snapshot_ticks = 0
@@ -218,7 +219,7 @@ class Progress:
             self.snapshot_ticks = 0
 
     def snapshot_failed(self) -> None:
-        """Record that the snapshot transfer has failed. The next heartbeat probes the follower's log again at `match_index`."""
+        """Record that the snapshot transfer has failed. With the next heartbeat, the leader retries from `match_index`."""
         if self.state is ProgressState.SNAPSHOT:
             self._become(ProgressState.PROBE, self.match_index + 1)
             self.is_probe_sent = True

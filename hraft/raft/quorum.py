@@ -1,4 +1,4 @@
-"""Majority calculations for elections and for the commit index.
+"""Majority calculations, such as for elections and for the commit index.
 
 For example, five voters have the match indexes 9, 7, 5, 5 and 3. The highest index that a majority (three voters) has reached is
 5.

@@ -29,7 +29,7 @@ class ReadIndexRequests:
     def __init__(self) -> None:
         #: The number of the latest heartbeat round.
         self.round = 0
-        #: The ids of the reads that wait for the next heartbeat round to start.
+        #: The ids of the reads that wait for `start_confirming` to start a heartbeat round for them.
         self.waiting: list[int] = []
         #: The ids of the reads whose heartbeat round has started, but has not been acknowledged by a majority yet.
         self.confirming: list[int] = []
@@ -39,7 +39,7 @@ class ReadIndexRequests:
         self._acknowledged: dict[str, int] = {}
         #: Whether a heartbeat round for reads has started since the last tick.
         self.has_round_in_tick = False
-        #: The peers that were sent no heartbeat in the last round for reads.
+        #: The peers that were sent no heartbeat in the last round for reads. Each tick clears this list.
         self.skipped_peers: list[str] = []
 
     @property

@@ -71,7 +71,7 @@ class Outbox:
 class Campaign(msgspec.Struct):
     """The state of a pre-vote or an election that this node has started.
 
-    `term` is the term in which the node wants to lead. `votes` holds the responses so far, by voter id.
+    `term` is the term in which the node wants to lead. `votes` holds the votes counted so far, by voter id.
     """
 
     term: int
@@ -101,7 +101,7 @@ class Leadership(msgspec.Struct):
     has_transferred: bool = False
     uncommitted_bytes: int = 0
     ticks: int = 0
-    #: Whether this node was able to serve clients (`RaftState.is_behind` was false) at any time in this term.
+    #: Whether this node was able to serve clients (`RaftState.is_behind` was false) during at least one tick in this term.
     has_caught_up: bool = False
 
 
@@ -144,8 +144,7 @@ class RaftState:
         self.leader_id: str | None = None
         # A node with a log starts as if it had just received a message from a leader, so it grants no vote for an election
         # timeout, except in a leadership transfer. It may have acknowledged a heartbeat just before the restart, and that
-        # leader's lease relies on this delay (Section 6.4.1). A node with an empty log has never acknowledged a leader, so it
-        # needs no delay.
+        # leader's lease relies on this delay (Section 6.4.1). A node with an empty log grants no votes, so it needs no delay.
         self.ticks_since_leader = 0 if self.log.last_index else settings.election_timeout_ticks
         self.election_ticks = 0
         self.randomized_election_timeout_ticks = 0

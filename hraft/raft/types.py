@@ -47,7 +47,7 @@ class Settings(msgspec.Struct, frozen=True):
 
     The code that calls `RaftNode.tick` decides how long a tick is. Raises ValueError if a setting is below 1, which could prevent
     the node from sending anything. Also raises it if the election timeout is shorter than two heartbeat intervals, because
-    leaders could then not keep their leadership.
+    one late heartbeat could then depose a healthy leader.
     """
 
     election_timeout_ticks: int = 20
@@ -285,8 +285,8 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 # --- messages ------------------------------------------------------------------------------------
 #
-# The messages and their fields are named as in Ongaro's dissertation. Every message carries the sender's term (Section 3.3),
-# except that a PreVote and a granted PreVoteResponse carry the term of the proposed election.
+# The messages and their fields are mostly named as in Ongaro's dissertation. Every message carries the sender's term
+# (Section 3.3), except that a PreVote and a granted PreVoteResponse carry the term of the proposed election.
 
 
 class PreVote(msgspec.Struct, frozen=True):
@@ -340,7 +340,7 @@ class AppendEntries(msgspec.Struct, frozen=True):
 class AppendEntriesResponse(msgspec.Struct, frozen=True):
     """A follower's response to an AppendEntries.
 
-    On success, `match_index` is the last entry that matches the leader's log *and is persisted*. On rejection it is 0.
+    On success, the follower's log matches the leader's log *and is persisted* up to `match_index`. On rejection that index is 0.
 
     On rejection, `conflict_index` and `conflict_term` show the leader from where to resend. If the follower has a conflicting
     entry, they are that entry's term and the follower's first index of that term. If the follower's log is too short,
@@ -436,7 +436,9 @@ class Install(msgspec.Struct, frozen=True):
 
 
 class Save(msgspec.Struct, frozen=True):
-    """A batch of changes to persist atomically, in this order: `install`, then `truncate_from`, then `entries`.
+    """A batch of changes to persist, in this order: `install`, then `truncate_from`, then `entries`.
+
+    The truncation and the entries are persisted atomically.
 
     Pass `number` to `RaftNode.saved` when the batch is on disk. `hard_state` always holds the current term and vote, even if they
     have not changed.
@@ -472,7 +474,7 @@ class Ready(msgspec.Struct, frozen=True):
 class FollowerStatus(msgspec.Struct, frozen=True):
     """The replication progress of one follower, as the leader reports it.
 
-    `match_index` is only a lower bound until the follower has responded to this leader.
+    `match_index` is only a lower bound while `is_match_known` is false.
     """
 
     match_index: int
