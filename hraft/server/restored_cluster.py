@@ -37,7 +37,7 @@ class RestoredCluster:
         return self._has_record or (self._has_directory and self._node.status().last.index > PAST_TIME_INDEX)
 
     def is_used(self) -> bool:
-        """Return True unless this is a restored cluster that no client has written to and no other node has joined."""
+        """Return False only for a restored cluster that no client has written to and no other node has joined."""
         if self._unused_index is None:
             return True
         status = self._node.status()

@@ -253,7 +253,7 @@ class Access:
         """Read the --join-auth file and the user file, and return the `Guard` that checks HTTP requests. Raises BadUserFile."""
         settings = self._settings
         if settings.join_credentials_file is not None:
-            # Imported here because the import loads the whole client package, which few nodes need.
+            # Imported here because few nodes use --join-auth.
             from hraft.client.credentials import read_credentials
 
             self.credentials = read_credentials(settings.join_credentials_file, "--join-auth")

@@ -31,7 +31,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
     bootstrap_expect: int | None = None
     is_learner: bool = False
     leaves_on_stop: bool = False
-    #: The leader removes members that have been unreachable for this long. None disables the removal.
+    #: The leader removes members that have been unreachable for this long, if that is safe. None disables the removal.
     reap_after_seconds: float | None = None
 
     #: Whether a follower forwards writes to /key to the leader. If False, it responds with 421 and the leader's address, as
@@ -39,9 +39,9 @@ class NodeSettings(msgspec.Struct, frozen=True):
     forward: bool = True
     #: Whether the node serves the etcd API (/v3).
     serves_etcd: bool = True
-    #: The file with the users that may log in. None disables authentication.
+    #: The user file (--auth). None disables authentication.
     user_file: str | None = None
-    #: The file that gets a line for each HTTP request. None disables the access log.
+    #: The file to which HTTP requests are logged, one per line. None disables the access log.
     access_log_file: str | None = None
     #: The host names that HTTP requests may use in addition to the node's own names. With None, a node without authentication
     #: accepts only names that a foreign website cannot have, such as IP addresses, and a node with authentication accepts any

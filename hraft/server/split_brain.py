@@ -96,7 +96,7 @@ class SplitBrainMonitor:
     ) -> None:
         """Create a monitor. The node serves no clients until `start` has been called and the first check allows it.
 
-        `paused()` is called when the node begins to refuse clients.
+        `paused()` is called when a pause begins, that is, when the node starts to refuse clients because of another cluster.
 
         `shut_down(reason, superseded_by)` must end the process. If the other cluster comes from the same data, `superseded_by`
         describes that cluster, and the node must not serve after a restart either. Otherwise `superseded_by` is None.
@@ -226,7 +226,7 @@ class SplitBrainMonitor:
     async def _sighting(self, client: JoinClient, target: Address, claim: ClusterClaim, last: Sighting | None) -> Sighting:
         """Return a `Sighting` for the node of another cluster at `target`. `last` is the previous sighting at that address.
 
-        The other cluster's id is requested only when the cluster is first seen, because the request may need a login.
+        The id of the other cluster is requested only when that cluster is new at `target`, because the request may need a login.
         """
         if last is not None and last.claim.cluster == claim.cluster:
             return msgspec.structs.replace(last, claim=claim)
@@ -303,7 +303,7 @@ class SplitBrainMonitor:
         """Store the sightings of other clusters that `member` has sent, and respond with whether this node is serving clients."""
         try:
             sightings = _sightings_decoder.decode(request.sightings)
-        # Ignore sightings that cannot be decoded: a later release has sent them.
+        # Ignore sightings that cannot be decoded, such as those from a later release.
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             sightings = []
         if sightings:
@@ -319,7 +319,7 @@ class SplitBrainMonitor:
         """Decide from all current sightings of other clusters whether the node serves clients, pauses or shuts down."""
         if not self._is_running:
             return
-        # A removed node belongs to no cluster and refuses all requests anyway, so stop monitoring.
+        # A removed node belongs to no cluster and refuses client reads and writes anyway, so stop monitoring.
         if self._node.removal is not None:
             self._pause.decide("")
             self._node.alarms.clear(SPLIT_BRAIN)
