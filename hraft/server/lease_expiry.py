@@ -4,8 +4,8 @@ The leader keeps a deadline for every lease. The deadline is one TTL after the l
 node was elected, or a keep-alive arrived. The leader ends expired leases with an `ExpireLeases` log entry, so all nodes end them
 at the same log index.
 
-After a successful keep-alive, a lease exists for at least its TTL from the time of the request, even if the leader changes. These
-are the reasons:
+After a successful keep-alive, a lease does not expire within its TTL from the time of the request, even if the leader changes.
+These are the reasons:
 
 - Before the leader responds, it confirms its leadership with a round of heartbeats that begins after the request arrived. That
   round would fail if another leader had already been elected.
@@ -93,7 +93,8 @@ class _Leadership:
     def __init__(self) -> None:
         self.deadlines: dict[int, float] = {}
         self.due: list[tuple[float, int]] = []
-        #: The leases for which this leader has proposed an `ExpireLeases` entry, unless it is certain that the entry was dropped.
+        #: The leases for which this leader has proposed an `ExpireLeases` entry. A lease stays in this set until it is gone, or
+        #: until it is certain that the entry was dropped.
         self.ending: set[int] = set()
         #: The leases in `ending` whose proposal has an unknown outcome: its entry may still be committed at any time.
         self.undecided: set[int] = set()
@@ -184,8 +185,8 @@ class LeaseClock:
             return fail(BadCommand(f"invalid lease request: {error}"))
         arrived_at, leadership, lease = self._clock.seconds(), self._leadership, self._store().lease(request.lease)
         if isinstance(request, _KeepAlive) and lease is not None and leadership and leadership.is_running(request.lease):
-            # Extend the deadline right away, so that the lease cannot expire while `confirm_read` waits for a round of
-            # heartbeats. This is safe even if the confirmation fails, because a lease may always end late.
+            # Extend the deadline right away, so that the lease does not expire at its old deadline while `confirm_read` waits for
+            # a round of heartbeats. This is safe even if the confirmation fails, because a lease may always end late.
             leadership.deadlines[request.lease] = arrived_at + lease.ttl_seconds
         return self._node.confirm_read(ReadLevel.LINEARIZABLE).addCallback(self._confirmed, request, arrived_at)
 

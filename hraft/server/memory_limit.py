@@ -27,7 +27,8 @@ _SMALL_NODE_BYTES, _CONNECTION_BYTES = 1024 * _MIB, 64 * 1024
 class MemoryShares(msgspec.Struct, frozen=True):
     """Divides `memory_bytes` into upper bounds for the parts of a node that can grow.
 
-    Each part also has a limit of its own, which may be lower.
+    The log, the buffers and the connections also have limits of their own, which may be lower. --quota-mib overrides the bound
+    for the store.
     """
 
     memory_bytes: int
@@ -43,17 +44,17 @@ class MemoryShares(msgspec.Struct, frozen=True):
 
     @property
     def log_bytes(self) -> int:
-        """The maximum total size of the log entries between two snapshots."""
+        """The total size of new log entries at which the next snapshot is due at the latest."""
         return self.memory_bytes // 24
 
     @property
     def buffer_bytes(self) -> int:
-        """The maximum total size of the buffered requests and responses of all clients."""
+        """The limit on the buffered requests and responses of all clients. Small buffers do not count (`hraft.http.memory`)."""
         return self.memory_bytes // 12
 
     @property
     def connections_count(self) -> int:
-        """The maximum number of client connections."""
+        """The limit on the number of client connections."""
         return max(limits.HTTP_CONNECTIONS_LEAST_COUNT, (self.memory_bytes - _SMALL_NODE_BYTES) // _CONNECTION_BYTES)
 
 

@@ -47,15 +47,15 @@ _LOG_WRITE_BYTES = 32 * 1024
 _SELECT_FILES_COUNT = 1024
 #: The arguments for `gc.set_threshold`. They apply only while the node has few clients (see `hraft.server.garbage`).
 #:
-#: - The young generation is collected after 4,000 new objects. Python's default of 700 is less than the number of clients that a
-#:   node can have.
+#: - The young generation is collected after 4,000 new objects. Python's default (700 before Python 3.13) is less than the number
+#:   of clients that a node can have.
 #: - A collection of the middle generation visits ten times as many objects, and must fit into one event loop iteration.
-#: - A full collection runs after a million new objects.
+#: - A full collection runs after a million new objects at the earliest.
 _GC_THRESHOLDS = (4_000, 10, 25)
 #: The numbers of glibc's mallopt(3) parameters M_TRIM_THRESHOLD, M_MMAP_THRESHOLD and M_ARENA_MAX.
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
-#: The values for mallopt(3). A block larger than _OWN_PAGES_BYTES gets its own pages, which return to the system when the block
-#: is freed. glibc keeps up to _FREE_BYTES of free memory at the end of the heap.
+#: The values for mallopt(3). A block larger than _OWN_PAGES_BYTES normally gets its own pages, which return to the system when
+#: the block is freed. glibc keeps up to _FREE_BYTES of free memory at the end of the heap.
 _OWN_PAGES_BYTES, _FREE_BYTES = 128 * 1024, 4 * 1024 * 1024
 #: How long an exiting process waits until its last log lines are written. The time is generous because a busy machine can be slow
 #: to start a thread.
@@ -109,7 +109,7 @@ def configure_malloc() -> None:
 
     This overrides two defaults of glibc:
 
-    - It raises its mmap threshold whenever a large block is freed. Later blocks of that size are then allocated on the heap,
+    - It raises its mmap threshold when a large block is freed. Later blocks of that size are then allocated on the heap,
       which becomes fragmented.
     - It gives each thread its own heap (arena). Each heap takes 64 MiB of address space, and other threads cannot use its free
       memory.

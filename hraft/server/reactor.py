@@ -1,8 +1,8 @@
 """Replaces the event dispatch of Twisted's epoll reactor, so that clients cannot monopolize the event loop.
 
 Twisted handles all ready sockets in one event loop iteration, even if thousands of clients disconnect or become writable at once.
-With this module, client events have a time budget in each iteration, and the remaining ones are postponed. Events from other
-nodes, listening ports and threads are never postponed.
+With this module, client events have a time budget in each iteration, and the remaining ones are postponed. Events from Raft
+connections, listening ports and threads are never postponed.
 
 Twisted also sets up a context for its old logging API around each event. The node's log does not show that context, and it costs
 more than ten function calls per event. So this module skips it for the most frequent event: a connection has data to read.
@@ -62,7 +62,7 @@ def dispatch_events_directly(reactor: Any) -> None:
     def handle_in_steps(clients: dict[int, Any]) -> Steps[None]:
         for descriptor, selectable in clients.items():
             event = waiting.pop(selectable)
-            # Skip a connection that was paused or closed while its event was postponed.
+            # Skip a connection that the reactor no longer watches, because it was paused or closed while its event was postponed.
             if selectables.get(descriptor) is selectable:
                 handle(selectable, descriptor, event)
             yield
