@@ -149,8 +149,9 @@ def is_original(path: str) -> bool:
 def copy_original(source: BufferedReader | GzipFile, target: IO[bytes], name: str) -> None:
     """Copy a backup from `source` to `target`, undoing gzip compression and the changes that text editors make.
 
-    Line endings are normalized, and byte order marks and empty lines are dropped. The result has the original bytes again, so the
-    backup's checksum still applies. `name` is used in error messages. Raises LogCorrupted if the file cannot be read.
+    Line endings are normalized, and byte order marks and empty lines are dropped. If nothing else was changed, the result has the
+    original bytes again, so the backup's checksum still applies. `name` is used in error messages. Raises LogCorrupted if the
+    file cannot be read.
     """
     begin = source.peek(8)
     for signature, problem in _FOREIGN.items():

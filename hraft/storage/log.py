@@ -4,10 +4,11 @@ A batch is the data of one save. It is written with one write and one fdatasync.
 holds a sequence of batches.
 
 Only one save is in flight at a time, so a crash can damage only the last batch. Such an incomplete last batch is called a torn
-tail. It is removed at startup, unless log-end.json (see `log_end`) shows that the batch had been complete.
+tail. It is removed at startup, unless log-end.json (see `log_end`) or commit.json shows that the batch had been complete.
 
 If any part of a later batch follows a damaged batch, the damaged batch had already been acknowledged. That is corruption, and the
-batch is never removed. The damage is ignored only if a valid snapshot covers all entries that may be affected.
+batch is never removed as a torn tail. The damage is ignored only if each entry that may be affected is covered by a valid
+snapshot or replaced by a later segment.
 """
 
 from __future__ import annotations
@@ -185,8 +186,8 @@ class TornTail(msgspec.Struct, frozen=True):
 class FoundLog(msgspec.Struct):
     """The result of reading all segments. `entries` start at `first_index` and end before `next_index`.
 
-    `reaches_index` is the index of the oldest entry on disk. `first_index` may be higher, because entries that are no longer
-    needed are not kept in memory.
+    `reaches_index` is the index at which the valid log on disk begins. `first_index` may be higher, because entries that are no
+    longer needed are not kept in memory.
 
     `covered` has a message for each damaged place that was ignored because a snapshot covers the affected entries.
     """
@@ -211,9 +212,9 @@ def read_log(file_system: FileSystem, directory: str, keep_index: int, covered_i
     Entries below `keep_index` are verified but not returned. `covered_index` is the index of the newest valid snapshot, or 0 if
     there is none.
 
-    An incomplete last batch is reported in the result's `torn`. A damaged segment is skipped if none of its entries is needed:
-    each must be covered by the snapshot or replaced by a later segment. Other damage raises LogCorrupted, or its subclass
-    LogDamaged if the location of the damage is known.
+    An incomplete last batch is reported in the result's `torn`. A damaged segment is skipped if a later segment starts at or
+    before the index `covered_index + 1`, because each skipped entry is then covered by the snapshot or replaced by that segment.
+    Other damage raises LogCorrupted, or its subclass LogDamaged if the location of the damage is known.
     """
     names = [name for name in names_in(file_system, directory) if name.endswith(".jsonl")]
     for name in names:

@@ -1,4 +1,4 @@
-"""Generates random commands for the key-value store, with every command, operation and field in any combination.
+"""Generates random commands for the key-value store, with every command, operation and field in many combinations.
 
 Both the simulator and the tests of the store use this generator. `test_random_commands.py` fails if `hraft.kv.commands` declares
 something that is never generated.
@@ -55,7 +55,7 @@ _PASSWORD_HASH = "scrypt$10$1$1$" + "A" * 12 + "$" + "B" * 24
 _TOKEN_HASH = "sha256$" + "0" * 64
 #: An id that belongs to no lease and no session.
 _UNKNOWN_ID = 2**40
-#: How many of the most recent leases, sessions and session writes are reused in new commands.
+#: Roughly how many of the most recent leases, sessions and session writes are reused in new commands.
 _RECENT_COUNT = 4
 _DEPTH = 2
 
@@ -77,10 +77,10 @@ class RandomCommands:
         self._keys = keys
         self._revision = 0
         self._leases = [_UNKNOWN_ID]
-        #: The most recent key that got a time to live, and the lease of that key. Commands use these two more often than other
-        #: keys and leases, because they will soon expire together.
+        #: The most recent key that got a time to live, and the lease of that key. Commands use these two often,
+        #: because they will soon expire together.
         self._expiring_key, self._expiring_lease = keys[0], _UNKNOWN_ID
-        #: The last serial number that was used in each session, by session id.
+        #: The highest serial number that was used in each session, by session id.
         self._serials = {_UNKNOWN_ID: 0}
         self._repeatable: list[Once] = []
         #: For each user name, the index of the log entry that last set this user.

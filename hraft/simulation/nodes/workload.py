@@ -2,7 +2,7 @@
 
 A client sends one request at a time. If a request times out, the client continues with the next request, and the old request may
 still take effect. Some clients use a session, in which each write is executed exactly once. These clients retry a write until
-they have a definite result or the request times out.
+they have a definite result, the request times out, or they are stopped.
 """
 
 from __future__ import annotations
@@ -73,7 +73,8 @@ class Workload(Observer):
     def __init__(self, world: CheckedWorld) -> None:
         self._world = world
         self.writes = AcknowledgedWrites(world)
-        #: For each completed read, the index of the last entry that the node had applied, and the record of each key.
+        #: For each completed read, the index of the last entry that the node had applied, and the record of each key. Reads that
+        #: go through the log are not included.
         self.reads: list[tuple[int, dict[bytes, Record | None]]] = []
         self.watcher = Watcher(world, "w0")
         self.leases = LeaseChecks(world)
@@ -379,7 +380,8 @@ class Client:
 def _check_earlier_revision(store: KeyValueStore, key: bytes, record: Record | None) -> None:
     """Check reads of past revisions, using a `record` that a client has read earlier.
 
-    Raise `Violation` unless reading `key` at the record's `mod_revision` returns the same record.
+    Raise `Violation` unless reading `key` at the record's `mod_revision` returns the same record. Do nothing if `record` is None,
+    or if that revision is not in the history of `store`.
     """
     if record is not None and store.oldest_revision <= record.mod_revision <= store.revision:
         found = [store.get_at(record.mod_revision, key)]
