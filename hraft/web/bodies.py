@@ -34,7 +34,7 @@ _Text = Annotated[str, msgspec.Meta(min_length=1)]
 class Join(msgspec.Struct, forbid_unknown_fields=True):
     """The body of POST /join.
 
-    If `id` is missing, the address serves as the id, as in hraftd. `empty_log` and `learner` exist only in hraft.
+    If `id` is missing, the address serves as the id. `empty_log` and `learner` exist only in hraft, not in hraftd.
     """
 
     addr: _Text
@@ -112,7 +112,7 @@ def _bad_key(key: str) -> Problem:
 
 
 def _what_is_wrong(body: bytes, error: Exception) -> str:
-    """Return the error message for an invalid body of key-value pairs. It names the first key with a non-string value, if any."""
+    """Return the error message for an invalid body of key-value pairs. It names the first key with a wrong value type, if any."""
     expected = 'the body must be a JSON object with string values, like {"key":"value"}'
     if isinstance(error, msgspec.ValidationError):
         try:
@@ -212,8 +212,8 @@ def fill(document: RecordDocument, record: Record, has_value: bool = True) -> No
 def record_documents(pairs: Iterable[tuple[bytes, Record]], has_values: bool = True) -> Steps[list[RecordDocument]]:
     """Encode many records as JSON, in steps between which the event loop can run.
 
-    Despite its declared type, the resulting list contains `msgspec.Raw` chunks, each with several encoded records. So the list is
-    only good for passing to the JSON encoder.
+    Despite its declared type, the resulting list contains `msgspec.Raw` chunks, each with one or more encoded records. So the
+    list is only good for passing to the JSON encoder.
     """
     encoded: list[Any] = []
     step: list[RecordDocument] = []

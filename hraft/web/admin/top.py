@@ -125,7 +125,7 @@ _GET: Final = QueryParameters((_SECONDS,))
 
 
 class RequestsApi:
-    """Serves /v1/requests. The node collects request statistics only while such a call is in progress."""
+    """Serves /v1/requests. The node collects the statistics for this endpoint only while a call is in progress."""
 
     app = Klein()
 
