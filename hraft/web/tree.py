@@ -68,7 +68,7 @@ def node_api(
       unless the client asks for a redirect.
     - `guard` authenticates requests and checks permissions. If it is None, every client has full access.
     - `backups` returns the status of scheduled backups.
-    - `join_answers` maps each address in --join to its last response. The dashboard shows these responses.
+    - `join_answers` maps each address in --join to its last response or error. The dashboard shows these results.
     - `claim` returns the description of this node's cluster. Nodes that list this node in their --join poll that description to
       detect a split brain.
     - `observers` are called for each answered request, with the exceptions that `Observer` lists. The list may be modified at any
@@ -79,7 +79,7 @@ def node_api(
 
     An extension or the HTTP/2 application may have a `patterns` attribute, which describes its high-priority requests.
 
-    The other arguments are data sources for /metrics.
+    The other keyword arguments are data sources for /metrics.
     """
     clock, counters = site.clock, HttpCounters(site.clock.seconds)
     pages_count = max(1, min(limits.EVENT_STREAMS_COUNT, site.connections_limit // 8))

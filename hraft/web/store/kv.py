@@ -188,7 +188,7 @@ class KeyValueApi:
     def increment(self, request: Request, key: bytes) -> Plan[Response]:
         """Add to the integer in a key, and return the record with the sum.
 
-        The method is POST, because an increment is not idempotent, and proxies retry PUT requests.
+        The method is POST, because an increment is not idempotent, and proxies may retry PUT requests.
         """
         key, query = checked_key(key), _INCREMENT.of(request)
         if request.body:

@@ -157,7 +157,7 @@ class LeaseApi:
     @app.route("/v1/leases/<id>", methods=["GET"])
     @Endpoint(READER, "A lease, its remaining time and its keys", responses={200: LeaseDocument}, problems=("lease_not_found",))
     def get(self, request: Request, id: bytes) -> Plan[Response]:  # noqa: A002 (its name in OpenAPI)
-        """Return a lease with its remaining time and its first keys in byte order, at most `limits.PAGE_KEYS_COUNT` of them."""
+        """Return a lease with its remaining time and its first keys in byte order, at most one page of them."""
         NO_PARAMETERS.of(request)
         lease = number_in(id, "lease")
         touches = (LeaseAccess(lease, shows_keys=True),)
@@ -185,7 +185,7 @@ class LeaseApi:
         async def ask(lease: int) -> Plan[Response]:
             try:
                 times: LeaseTimes = await self._clock.times(lease)
-            except LeaseNotFound:  # The key has just expired, or it was overwritten. Read it again to find out which.
+            except LeaseNotFound:  # The key has just expired, or it was deleted or overwritten. Read it again to find out which.
                 return Read(touches, partial(answer, ended_lease=lease))
             document.ttl, document.remaining = times.ttl_seconds, times.remaining_seconds
             return json_response(document)

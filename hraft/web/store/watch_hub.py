@@ -41,9 +41,9 @@ from hraft.web.bodies import KeyDocument, RecordDocument, fill, record_document
 WATCH_ROUND_EVENTS_COUNT = 1000
 #: The total size of the events, with their keys and values, after which a delivery round ends.
 WATCH_ROUND_BYTES = 256 * 1024
-#: The longest pause before the hub delivers new changes. After a delivery round, the hub waits as long as that round took, up to
-#: this limit. So changes that arrive in quick succession are sent together in one round. The rounds that work off a backlog
-#: follow each other without this pause.
+#: The longest pause before the hub delivers new changes. After a delivery round, the hub normally waits as long as that round
+#: took, up to this limit. So changes that arrive in quick succession are sent together in one round. The rounds that work off a
+#: backlog follow each other without this pause.
 WATCH_REST_SECONDS = 0.05
 #: The number of revisions in a block. A lagging watcher can skip a whole block if none of its keys changed in that block.
 WATCH_BLOCK_REVISIONS_COUNT = 256
@@ -302,7 +302,8 @@ class Store(Protocol):
 class Stream(Protocol):
     """The connection of one watcher. It calls `Hub.is_full` when its write buffer fills, and `Hub.has_room` when it drains.
 
-    A stream that shares its write buffer with other watchers calls only `Hub.outlet_has_room`.
+    A stream that shares its write buffer with other watchers calls neither method. It calls `Hub.outlet_has_room` when the buffer
+    drains.
     """
 
     @property
