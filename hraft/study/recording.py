@@ -21,7 +21,8 @@ from hraft.study.stage import Stage
 from hraft.study.steps import StepRunner, WrongStep
 from hraft.study.views import NodeView, SteppedCluster, are_separated
 
-#: The maximum number of log entries that a frame shows for each node. It shows the newest entries.
+#: The maximum number of log entries that a frame shows for each node. A frame shows the highest indexes that exist in the
+#: cluster.
 _COLUMNS_COUNT = 11
 #: The diagram shows only the end of a long step, and always less than this many units of logical time. Messages of the step that
 #: ended before that are not recorded.
@@ -75,8 +76,8 @@ class Arrow(msgspec.Struct):
     fate: Literal["waiting", "delivered", "lost"] = "waiting"
     end_time: float = 0
     end_frame: int = 0
-    #: If a partition caused the loss of the message, the name of the node that the diagram draws just above that partition (see
-    #: `Barrier.above`). Otherwise None.
+    #: If the message was lost while a partition separated its sender and receiver, the name of the node that the diagram draws
+    #: just above that partition (see `Barrier.above`). Otherwise None.
     barrier: str | None = None
 
 

@@ -296,8 +296,8 @@ class Stage(StepRunner[Cluster]):
     def _describe_event(self, name: str, event: Callable[[], object]) -> None:
         """Run `event` on a node, and describe its effects in causal order.
 
-        The order is: a change of role or term, the node's decisions, its save, its commit, responses to clients, and sent
-        messages.
+        The order is: a change of role or term, the node's decisions, its save, its commit, responses to clients, sent messages,
+        and the results of reads.
         """
         before = self._facts(name)
         saving = self.cluster.servers[name].saving

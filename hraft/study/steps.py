@@ -27,7 +27,7 @@ STEPS = (
     *("read", "stall", "save", "snapshot", "empty", "add", "remove", "transfer", "voters", "entries-per-message"),
     *("progress", "help"),
 )
-#: Steps that only display something. They are not recorded, so `undo` skips them.
+#: Steps that only display something. They are not added to `StepRunner.played`, so `undo` skips them.
 _VIEWS = ("log", "progress", "help")
 _LINK_STEPS = ("deliver", "drop", "reorder", "duplicate")
 _NODES_COUNT, _HIGHEST_NUMBER = 9, 1000
@@ -119,8 +119,8 @@ class StepRunner(ABC, Generic[ClusterType]):
         self.told: list[str] = []
         #: The steps that have led to the current state. `undo` removes the last steps, and replays the remaining ones.
         self.played: list[str] = []
-        #: Whether the caller prints a table of all nodes after each step. If so, the step's own output leaves out the nodes'
-        #: state.
+        #: Whether the caller shows the state of all nodes after each step. If so, most steps leave that state out of their own
+        #: output.
         self.has_table = False
         #: A callback that receives each output line of a step, at the latest when the step ends. It does not receive the lines
         #: from `conclusion`.

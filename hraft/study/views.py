@@ -34,7 +34,7 @@ class NodeView(NamedTuple):
 class SteppedCluster(Protocol):
     """A cluster in which a message is only delivered when a step asks for that."""
 
-    #: The messages that were sent but not yet delivered, oldest first. Each item has `sender`, `to` and `message`.
+    #: The messages that were sent but not yet delivered or lost, oldest first. Each item has `sender`, `to` and `message`.
     wire: list[Any]
     #: Groups of nodes that exchange no messages with the other nodes.
     partitions: list[frozenset[str]]
@@ -58,7 +58,7 @@ class SteppedCluster(Protocol):
         """Pass a message to its receiver, unless the receiver is down."""
 
     def settle(self, name: str) -> None:
-        """Append a node's outgoing messages to `wire`. The cluster calls this after each event that the node handles."""
+        """Ensure that a node's outgoing messages are on `wire`. The cluster calls this after each event of the node."""
 
     def crash(self, name: str) -> None:
         """Stop a node at once."""

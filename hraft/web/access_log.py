@@ -51,7 +51,8 @@ Observer = Callable[[Answered], object]
 def access_log(write: Callable[[str], object], wall: Callable[[], float]) -> Observer:
     """Return an observer that passes one line for each request to `write`. `wall` returns the Unix time.
 
-    The line is in the Common Log Format, followed by the request's duration in seconds and the keys that it changed.
+    The line is in the Common Log Format, followed by the request's duration in seconds and the keys that it changed, or may have
+    changed.
     """
 
     def log(answered: Answered) -> None:

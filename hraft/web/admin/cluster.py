@@ -76,7 +76,7 @@ _transfers = msgspec.json.Decoder(TransferTo)
 
 
 class MemberApi:
-    """The endpoints that change the membership or the leader. They work on any node, because followers forward to the leader."""
+    """The endpoints that change the membership or the leader. They work on any member: followers forward to the leader."""
 
     app = Klein()
 
@@ -345,7 +345,7 @@ class ClusterClaim(msgspec.Struct, frozen=True):
     is_used: bool = True
     #: Whether the cluster was created by a restore or a recovery.
     is_restored: bool = False
-    #: Whether the node refuses clients because it has detected a split brain.
+    #: Whether the node refuses clients, normally because it has detected a split brain.
     is_paused: bool = False
     #: The --join addresses at which this cluster's members have found other clusters.
     other_addresses: list[str] = []
@@ -354,7 +354,8 @@ class ClusterClaim(msgspec.Struct, frozen=True):
 class DiscoveryDocument(msgspec.Struct):
     """The response of /v1/discovery from a node that belongs to a cluster.
 
-    A node that has no cluster yet responds with additional fields, which `hraft.server.bootstrap` defines.
+    A node that is still forming a cluster (--bootstrap-expect) responds with additional fields, which `hraft.server.bootstrap`
+    defines.
     """
 
     node_id: str

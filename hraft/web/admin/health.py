@@ -1,6 +1,7 @@
 """/livez and /readyz: health checks for Kubernetes and load balancers, all together or one by name.
 
-The status is 200 or 503. The body has one line of text per check if a check fails or `verbose` is set, and is "ok" otherwise.
+A result has the status 200 or 503. Its body has one line of text per check if a check fails or `verbose` is set, and is "ok"
+otherwise.
 """
 
 from __future__ import annotations
