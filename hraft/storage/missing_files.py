@@ -35,7 +35,7 @@ def missing_end(path: str, log: FoundLog, covered_index: int, end: LogEnd | None
     """Return an error message if the log is shorter than it once was, or an empty string if there is no sign of that.
 
     The evidence comes from two files: `end` is the content of log-end.json, and `committed` is the entry in commit.json. A data
-    directory that an earlier release wrote has only commit.json.
+    directory that an earlier release wrote may lack log-end.json.
     """
     if end is not None and end.batch > log.last_batch:
         found = f"ends with batch {log.last_batch}" if log.last_batch else "has no batch"

@@ -83,7 +83,7 @@ class Storage:
 
     All methods may block, so call them from worker threads. `save` and `compact` must be called from the same thread.
 
-    A call that raises StorageFull may be retried. It has changed nothing, except that `save` may already have installed its
+    A call that raises StorageFull may be retried. It has normally changed nothing, but `save` may already have installed its
     snapshot. A call that raises StorageFailed must not be retried.
     """
 
@@ -114,7 +114,7 @@ class Storage:
         self._fail_stop = FailStop(path, lambda: 0 if self._journal is None else self._journal.last_index)
         self._snapshots = Snapshots(file_system, f"{path}/snapshots", cluster_id, self._fail_stop, pace)
         self._journal: Journal | None = None
-        #: The name of the newest log segment as of the last time that log-end.json was synced.
+        #: The name of the newest log segment that is known to be recorded durably in log-end.json.
         self._noted_segment = ""
 
     def recover(self) -> Recovered:

@@ -8,7 +8,7 @@ unsafe_cluster  a cluster with one rule of Raft removed, which reports the resul
 legend          explanations of the notation, each shown when its notation first appears
 notation        formats messages and logs as text
 page/           renders a recording as one HTML page
-recording       records a run as one frame for each step, with the times of its messages
+recording       records a run as a series of frames, with the times of its messages
 rules           the rules of Raft that `--without` can remove
 stage           runs the steps on the real Raft core
 steps           the step parser and the network steps, which `hraft.lab` also uses

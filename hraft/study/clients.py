@@ -1,6 +1,7 @@
 """The simulated clients of `hraft study`.
 
-A client sends a write to one node, and gets its response when that node applies the entry at the write's log index.
+A client sends a write to one node. If the node accepts the write, the client waits until that node applies the entry at the
+write's log index.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ class Clients:
         self.waiting: dict[tuple[str, EntryId], str] = {}
         #: The acknowledged writes. Maps the entry id of each write to the node that acknowledged it.
         self.confirmed: dict[EntryId, str] = {}
-        #: A callback that receives a line of output for each response to a client.
+        #: A callback that receives a line of output for each response to a client, and for each write that a crash leaves
+        #: without a response.
         self.tell: Callable[[str], object] = lambda line: None
 
     def wait(self, name: str, entry_id: EntryId, word: str) -> None:

@@ -190,8 +190,8 @@ class Cluster:
         self.leaders: dict[int, str] = {}
         self.known: dict[EntryId, tuple[int, Entry]] = {}
         self.refused: list[str] = []
-        #: A callback that receives a node's name and an explanation whenever that node grants or refuses a vote or pre-vote,
-        #: drops conflicting log entries, or replaces its log with a snapshot.
+        #: A callback that receives a node's name and each explanation that the node gives in `RaftNode.decision`: for a vote or
+        #: pre-vote, for dropping conflicting log entries, or for replacing its log with a snapshot.
         self.on_decision: Callable[[str, str], object] = lambda name, words: None
         #: A callback that receives a node's name and each entry that the node applies.
         self.on_apply: Callable[[str, Entry], object] = lambda name, entry: None
@@ -302,8 +302,8 @@ class Cluster:
     def take_snapshot(self, name: str, kept_entries_count: int = 0) -> Snapshot | None:
         """Take a snapshot of the node's applied entries, compact its log, and return the snapshot.
 
-        The log keeps the last `kept_entries_count` entries that the snapshot covers. Return None if the node has applied nothing
-        since its last snapshot.
+        The log keeps up to `kept_entries_count` of the last entries that the snapshot covers. Return None if the node has applied
+        nothing since its last snapshot.
         """
         server = self.servers[name]
         node, index = server.up, server.applied_index
@@ -510,7 +510,7 @@ class Cluster:
     def pass_time(self, ticks: int, *cut: str, stalled: Sequence[str] = ()) -> None:
         """Advance all running nodes by `ticks` ticks, and deliver the messages after each tick.
 
-        `cut` and `stalled` have the same meaning as in `pump`.
+        `cut` and `stalled` have the same meaning as in `pump`. Stop early if `harm` is set.
         """
         for _ in range(ticks):
             for name, server in self.servers.items():

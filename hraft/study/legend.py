@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 #: A regular expression, and the explanation to show when a line of output first matches it.
 Note = tuple[str, str]
 
-#: Explanations of the table of nodes. Every step shows that table, so their pattern is empty and matches the first step.
+#: Explanations of the table of nodes. Almost every step shows that table, so their pattern is empty and matches the first step.
 TABLE_NOTES: tuple[Note, ...] = (
     ("", "log: the term of each entry, below its index. inbox: messages that wait."),
     ("", "commit: the index up to which the node may apply its log (commitIndex)."),
@@ -24,7 +24,7 @@ MESSAGE_NOTES: tuple[Note, ...] = (
     (r"\d heartbeat ", "heartbeat: an AppendEntries message without entries."),
     (r" match \d", "match: how far the follower's log equals the leader's (matchIndex)."),
 )
-#: Explanations of notation that appears only with hraft's own Raft, and not with a student's implementation.
+#: Explanations that are used only with hraft's own Raft, and not with a student's implementation.
 CORE_NOTES: tuple[Note, ...] = (
     ("", "Each log begins with entry 1, which lists the members."),
     (r"^> (tick|pass-time)", "A tick is the unit of time. An election timeout is 11 to 20 ticks."),

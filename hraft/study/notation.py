@@ -35,7 +35,7 @@ def text_of_entry(entry: Entry) -> str:
 
 
 def text_of(message: Message) -> str:
-    """Format a message as one line, leaving out the fields that carry no information."""
+    """Format a message as one line. Some less important fields are left out."""
     if isinstance(message, AppendEntries):
         entries = f" {', '.join(text_of_entry(entry) for entry in message.entries)}" if message.entries else " heartbeat"
         read_round = f" round {message.read_round}" if message.read_round else ""
@@ -93,7 +93,8 @@ def table_of(cluster: SteppedCluster, width: int = 1000, paint: Callable[[str, i
     """Return the lines of a table that shows each node's state and the number of messages waiting for it.
 
     For a node that is down, the table shows the state on its disk. The oldest log entries are left out until the lines fit into
-    `width` characters. `paint(text, term)` is called for each cell that shows a term, and returns the text, optionally coloured.
+    `width` characters, or only one entry remains. `paint(text, term)` is called for each cell that shows a term, and returns the
+    text, optionally coloured.
     """
     nodes = [cluster.view(name) for name in cluster.servers]
     waiting = Counter(envelope.to for envelope in cluster.wire)

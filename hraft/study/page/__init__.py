@@ -1,4 +1,4 @@
-"""Renders a recorded run of `hraft study` as one self-contained HTML page, which works offline.
+"""Renders a recorded run of a cluster as one self-contained HTML page, which works offline.
 
 The recording is embedded in the page as JSON, and page.js draws it. page.js inserts the recording's strings only as plain text,
 never as HTML.
