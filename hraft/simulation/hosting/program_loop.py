@@ -30,7 +30,7 @@ _REAL_EVENTS = frozenset(
     }
 )
 _HRAFT_FOLDER = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
-#: Tracebacks in error messages omit the frames from these folders: asyncio and hraft itself.
+#: `_format` omits the frames from these folders in its tracebacks: asyncio and hraft itself.
 _OWN_FOLDERS = (os.path.dirname(asyncio.__file__) + os.sep, _HRAFT_FOLDER + os.sep)
 _SHOWN_TASKS_COUNT = 10
 #: The files in which FastAPI and Starlette pass a function to a thread.
@@ -103,7 +103,10 @@ class ProgramLoop(EventLoop):
                 asyncio._enter_task(outer_loop, outer_task)
 
     def take_unseen_errors(self) -> list[BaseException]:
-        """Return `self.errors` and the exceptions of tasks and futures that were never retrieved. Clear `self.errors`."""
+        """Return `self.errors` and the exceptions of tasks and futures that were never retrieved.
+
+        Clear `self.errors` and the list of failed tasks.
+        """
         has_failures = bool(self._failed_tasks)
         errors = [*self.errors, *filter(None, map(_unretrieved_error, self._failed_tasks))]
         self.errors.clear()
@@ -115,7 +118,7 @@ class ProgramLoop(EventLoop):
         return errors + (self._dropped_errors or [])
 
     def describe_tasks(self) -> str:
-        """Return tracebacks that show where the program's unfinished tasks are waiting."""
+        """Return up to `_SHOWN_TASKS_COUNT` tracebacks that show where the program's unfinished tasks are waiting."""
         places = [place for task in self.tasks if (place := _format(_awaiting_frames(task.get_coro())))]
         return "".join(f"\nA task waits at:\n{place}" for place in places[:_SHOWN_TASKS_COUNT])
 

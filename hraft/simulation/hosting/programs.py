@@ -85,11 +85,12 @@ class Programs:
         self.routes.disconnected.add(self._drivers[client].name)
 
     def run(self, program: Coroutine[Any, Any, T], seconds: float) -> T:
-        """Run the coroutine `program` for at most `seconds` of simulated time, and return its result.
+        """Run the coroutine `program` with a limit of `seconds` of simulated time, and return its result.
 
-        Raise `Violation` if a check of the simulator fails, or if the program does not end in time. If the program raises an
-        exception, raise that. Otherwise, raise the first exception that the program has not handled, such as one of a task that
-        it never awaited. Any further exceptions are logged, as asyncio does.
+        Raise `Violation` if a check of the simulator fails, or if the program exceeds its time limit or its step limit. An
+        exception in a callback or in a client's own task ends the program early, and is raised. Otherwise, raise the program's
+        own exception, or else the first one that the program has not handled, such as that of a task that it never awaited. Any
+        further exceptions are logged, as asyncio does.
         """
         loop = self._loop
         with loop.in_place_of_real_loop():

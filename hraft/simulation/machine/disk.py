@@ -18,8 +18,8 @@ SECTOR_BYTES = 512
 #: Decides what survives a crash. `choose(low, high)` returns an integer from `low` to `high - 1`. The crash loses the most data
 #: if the result is `low`, and the least if it is `high - 1`.
 Choose: TypeAlias = Callable[[int, int], int]
-#: A fault injection hook, which is called with the name and the path of each disk operation before the operation starts. The hook
-#: may raise OSError or PowerCut.
+#: A fault injection hook, which is called before a disk operation such as a read, a write or an fsync. It receives the name and
+#: the path of the operation, and may raise OSError or PowerCut.
 Fault: TypeAlias = Callable[[str, str], None]
 
 
@@ -34,8 +34,8 @@ class _Inode:
     current: bytearray = field(default_factory=bytearray)
     synced: bytearray = field(default_factory=bytearray)
     changes: list[tuple[int, bytes | None]] = field(default_factory=list)
-    #: The number of items at the start of `changes` whose fsync failed. As on Linux, a later fsync does not write these changes,
-    #: but they may survive a crash.
+    #: The number of items at the start of `changes` whose fsync failed. As on Linux, a later fsync does not write these changes.
+    #: They may still survive a crash that happens before the next successful fsync.
     failed_count: int = 0
 
     def change(self, offset: int, data: bytes | None) -> None:

@@ -129,7 +129,7 @@ class Network:
 
     @property
     def crossed_bytes(self) -> int:
-        """The total number of bytes sent over the links whose bandwidth is currently limited."""
+        """The total number of bytes that have crossed the currently bandwidth-limited links since they were limited."""
         return sum(link.crossed_bytes for link in self._narrow.values())
 
     def heal(self) -> None:
@@ -294,7 +294,7 @@ class SimulatedTransport:
     # --- for the network and its users -----------------------------------------------------------
 
     def crash(self) -> None:
-        """Stop the transport because its process has ended: receive nothing more, and fail all pending requests."""
+        """Stop the transport, as when its process ends: receive nothing more, and fail all pending requests."""
         self.is_listening = False
         self._network.stop_listening(self)
         for request in list(self._requests):
@@ -323,7 +323,10 @@ class SimulatedTransport:
         return None
 
     def receive(self, envelope: Envelope | ChunkEnvelope) -> None:
-        """Pass a message to the node. If the sender was removed from the cluster, drop the message and notify the sender."""
+        """Pass a message to the node.
+
+        If the sender was removed from the cluster, drop the message and try to notify the sender.
+        """
         assert self._receivers is not None
         index = self._receivers.removal_of(envelope.sender)
         if index is not None:
@@ -386,7 +389,7 @@ class _PendingRequest:
         network.transmit(sender, other, request, lambda: self._arrived(other))
 
     def lose(self, reason: str) -> None:
-        """Fail the request with OutcomeUnknown, because it was sent but no response will arrive."""
+        """Fail the request with OutcomeUnknown, because it was sent but no response has arrived."""
         self._fail(OutcomeUnknown(reason))
 
     def _arrived(self, other: SimulatedTransport) -> None:

@@ -75,7 +75,7 @@ class Observer:
         """Called when a node has durably written a snapshot of its own state machine, as opposed to a received snapshot."""
 
     def log_shortened(self, node: SimulatedNode, removed_files_count: int) -> None:
-        """Called after log compaction has removed entries that a snapshot covers from the node's disk."""
+        """Called after log compaction, which removes entries that a snapshot covers from the disk. It may have removed none."""
 
     def message_sent(self, node: SimulatedNode, envelope: Envelope | ChunkEnvelope) -> None:
         """Called when a node sends a message. The network may still lose the message."""
@@ -87,7 +87,7 @@ class Observer:
         """Called when a node has received data over a bandwidth-limited link, and more data is still queued on that link."""
 
     def applied(self, node: SimulatedNode, index: int, command: bytes, result: Any) -> None:
-        """Called after a node has applied an entry to its state machine."""
+        """Called after a node has applied a command to its state machine. Other kinds of entries are not reported."""
 
     def after_event(self, node: SimulatedNode, event: DelayedCall) -> None:
         """Called after each simulated event, for each running node that took part in the event."""
@@ -102,7 +102,7 @@ class Observer:
         """Called when a join request for `node` at `address` has succeeded. `role` is the role that the response reports."""
 
     def not_joined(self, node: SimulatedNode, error: BaseException) -> None:
-        """Called when a join request for `node` has failed."""
+        """Called when a join request for `node` has failed, unless the response is outdated (see `Joiner._failed`)."""
 
 
 @dataclass(frozen=True, slots=True)
