@@ -48,7 +48,7 @@ class KeyChange(NamedTuple):
 class LoggedWrite(NamedTuple):
     """The revision of a write, and the keys that it changed.
 
-    If `revision` is None, the outcome of the write is unknown, and `changes` lists every change that the command could have made.
+    If `revision` is None, the outcome of the write is unknown, and `changes` lists the changes that the command may have made.
     """
 
     revision: int | None
@@ -76,7 +76,7 @@ class LoggingExecutor(Executor):
     def plan_of(self, request: Request) -> Plan[Any]:
         """Wrap the handler: record the user, and return a plan that runs the handler's plan through this executor.
 
-        A plan that only reads local data is returned unchanged, because it has no writes to record.
+        A plan for which `is_local` is true is returned unchanged, because it has no writes to record.
         """
         self.user, plan = request.user, self._handler(request)
         return plan if is_local(plan) else Call(lambda _: self.execute(plan), tuple(uses(plan)))
@@ -89,8 +89,8 @@ class LoggingExecutor(Executor):
             return super().execute(plan)
         write: Write[T] = plan
         command = write.command.command if isinstance(write.command, Once) else write.command
-        # If the command revokes a lease, look up the lease's keys now. The result does not list them, and they are gone after the
-        # command is applied.
+        # If the command revokes a lease, look up the lease's keys now. The result does not list them, and they are gone once the
+        # write has finished.
         store = cast(KeyValueStore, self._node.state_machine)
         lease = store.lease(command.lease) if isinstance(command, RevokeLease) else None
         leased = [] if lease is None else list(lease.keys)

@@ -169,7 +169,7 @@ def _operation(route: Route) -> dict[str, Any]:
 
 
 def _problem_statuses(route: Route, is_write: bool) -> list[int]:
-    """Return the HTTP error statuses that a route can return: the general ones, and those of its endpoint's `problems`."""
+    """Return the HTTP error statuses to document for a route: the general ones, and those of its endpoint's `problems`."""
     found = {400, 401, 403, 408, 413, 429, 500, 503, *(_STATUS_OF[code] for code in route.endpoint.problems)}
     if is_write:
         found |= {409, 421, 422}

@@ -1,6 +1,6 @@
 """The permissions that endpoints require, and the functions that check them.
 
-Each `Endpoint` declares the role that it requires. An endpoint that declares none refuses all users.
+Each `Endpoint` declares the role that it requires. If authentication is on, an endpoint that declares none refuses all users.
 
     @Endpoint(READER, ...)    users who may read
     @Endpoint(ADMIN, ...)     administrators
@@ -50,7 +50,7 @@ class Permission(Enum):
     #: Needs no credentials, and accepts requests from any web page. Meant for orchestrators such as Kubernetes. The response must
     #: not contain confidential data.
     OPEN = "no authentication"
-    #: Needs no credentials, but refuses requests from web pages of other origins.
+    #: Needs no credentials, but refuses requests from foreign web pages; see `hraft.web.guard.Hosts`.
     BEFORE_LOGIN = "no authentication, from own pages only"
     READER = "any user"
     WRITER = "a user whose role is write or admin"
@@ -70,7 +70,7 @@ UNDECLARED: Final = Permission.UNDECLARED
 class Keys(msgspec.Struct, frozen=True, gc=False):
     """The keys that a request reads or writes: the range [start, end), or only the key `start` if `end` is None.
 
-    `hraft.kv.commands` describes the special values of `end`.
+    `hraft.kv.ranges` describes the special values of `end`.
     """
 
     start: bytes
@@ -181,9 +181,9 @@ def check_client(client: int, owner: str, user: User) -> None:
 def check_not_future_id(touch: Touch, index: int) -> None:
     """Raise LeaseNotFound or Problem (409) if the id of a lease or session is greater than the log index `index`.
 
-    The id of a lease or session is the index of the log entry that creates it, so a client can guess a future id. By the time the
-    request is executed, that id could belong to another user. An unknown id up to `index` needs no protection, because no new
-    lease or session can get that id.
+    The id of a lease or session is derived from the index of the log entry that creates it, so a client can guess a future id. By
+    the time the request is executed, that id could belong to another user. An unknown id up to `index` needs no protection,
+    because no new lease or session can get that id.
     """
     if isinstance(touch, LeaseAccess) and touch.lease > index:
         raise LeaseNotFound(f"lease {touch.lease} does not exist yet")

@@ -72,7 +72,7 @@ LOCAL: Final = Freshness(None)
 
 
 class Read(msgspec.Struct, Generic[T], frozen=True):
-    """A plan that waits until the local store satisfies `freshness`, and then calls `answer` with the store."""
+    """A plan that calls `answer` with the local store, after making sure that the store satisfies `freshness`."""
 
     touches: tuple[Touch, ...]
     answer: Callable[[KeyValueStore], Answer[T]]
@@ -105,7 +105,7 @@ class Write(msgspec.Struct, Generic[T], frozen=True):
 
 
 class Call(msgspec.Struct, Generic[T], frozen=True):
-    """A plan that calls `ask` with the node, for work other than a read or write, such as adding a member or getting a status."""
+    """A plan that calls `ask` with the node, for work that `Read` and `Write` do not cover, such as adding a member."""
 
     ask: Callable[[NodeService], Answer[T] | Awaitable[Answer[T]]]
     touches: tuple[Touch, ...] = ()

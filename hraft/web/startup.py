@@ -54,7 +54,7 @@ class StartupApi:
     guard: Guard | None = None
 
     def __init__(self, join_answers: Mapping[str, str]) -> None:
-        """`join_answers` maps each address in --join to the last response from that address."""
+        """`join_answers` maps addresses in --join to a description of their last response or error."""
         self._join_answers = join_answers
         self.resource = ApiResource(self.app)
 
@@ -106,5 +106,5 @@ class StartupApi:
 def _refusal(error: BaseException, request: Request) -> Response:
     """Return the response to a request that the guard has rejected."""
     problem = error if isinstance(error, Problem) else problem_of(cast(HraftError, error), "", None)
-    # `problem` is None if the client has disconnected, so an empty response is enough.
+    # `problem` is normally None only if the client has disconnected, so an empty response is enough.
     return Response() if problem is None else problem.response(request.method)

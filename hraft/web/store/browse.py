@@ -77,7 +77,7 @@ class BrowseApi:
 
 
 def _page(store: KeyValueStore, prefix: bytes, after: bytes | None, limit: int) -> BrowseDocument:
-    """Return one page of folders and keys. Each folder costs one lookup, regardless of how many keys it contains."""
+    """Return one page of folders and keys. The keys in a folder are counted and skipped without being visited one by one."""
     end = prefix_end(prefix)
     page = BrowseDocument(folders=[], kvs=[], count=store.count(prefix, end), revision=store.revision)
     position = prefix if after is None else max(prefix, _end_of(after, prefix))
