@@ -59,7 +59,7 @@ def digest_of(digest: int, entry: Entry) -> int:
 
 @dataclass(slots=True)
 class Disk:
-    """The data of a node that survives a crash. It models exactly what `hraft.node.interface.Storage` guarantees."""
+    """The data of a node that survives a crash. It models only what `hraft.storage.storage.Storage` guarantees."""
 
     hard_state: HardState = HardState()
     snapshot: Snapshot | None = None
