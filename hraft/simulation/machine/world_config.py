@@ -106,7 +106,8 @@ class WorldConfig:
     busy_share: float
     #: The maximum computing time of a background job, such as writing or loading a snapshot. The disk latency is added to it.
     job_seconds: float
-    #: The fraction of writes that are many times larger than the size limit of a Raft message.
+    #: The probability that a client enlarges a write with a long value or with many keys, often to many times the size limit of a
+    #: Raft message. Only some kinds of writes can be enlarged.
     large_share: float
 
     @property

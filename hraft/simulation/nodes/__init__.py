@@ -1,7 +1,7 @@
 """Simulation runs that test the nodes: `python -m hraft.simulation`.
 
 - `workload` and `probes` have the simulated clients, which send requests to the nodes.
-- `random_commands` generates the commands that the clients send.
+- `random_commands` generates random commands for the clients of `workload`.
 - `acknowledged_writes` compares the responses to writes with the committed log.
 - `faults` injects network, process, disk and membership faults.
 - `final_checks` has the checks at the end of a run.

@@ -134,8 +134,8 @@ class AcknowledgedWrites:
     def _check_acknowledged(self, write: ClientWrite) -> None:
         """Raise `Violation` unless an acknowledged write is committed at the index that its response reports.
 
-        The response must also contain the result of the write's first execution, even after a retry, unless the store has refused
-        the write (`NotDone`).
+        If the response has a result, it must be the result of the write's first execution, even after a retry, unless the store
+        has refused the write (`NotDone`).
         """
         if write.acknowledged_index not in write.indexes:
             raise Violation(

@@ -110,7 +110,7 @@ def flapping(world: CheckedWorld, random: Random) -> None:
 def failing_links(world: CheckedWorld, random: Random) -> None:
     """Cut the links of the leader one by one.
 
-    The first voter that loses its link starts an election while the other voters still receive the leader's heartbeats.
+    The first voter that loses its link may start an election while the other voters still receive the leader's heartbeats.
     """
     leader = world.leader()
     if leader is None:
@@ -159,7 +159,7 @@ def slow_links(world: CheckedWorld, random: Random) -> None:
 
 
 def narrow_links(world: CheckedWorld, random: Random) -> None:
-    """Throttle the links of one node, so that sending a large entry or a snapshot chunk takes many election timeouts."""
+    """Throttle the links of one node, so that sending a large entry or a snapshot chunk can take many election timeouts."""
     name = random.choice(list(world.nodes))
     links = links_between([name], [other for other in world.nodes if other != name])
     bytes_per_second = random.choice((4_000, 16_000, 64_000))
@@ -210,7 +210,7 @@ def crash_leader(world: CheckedWorld, random: Random) -> None:
 
 
 def crash_after_save(world: CheckedWorld, random: Random) -> None:
-    """Crash the next node that saves a vote, before it can send a message about that vote.
+    """Crash the next node that saves a vote, normally before it can send a message about that vote.
 
     Sometimes the crash follows the next save of any kind instead. A node that has saved a vote must not vote for another
     candidate in the same term after its restart.
@@ -272,7 +272,7 @@ def pause(world: CheckedWorld, random: Random) -> None:
         node = leader if leader is not None and random.random() < 0.5 else random.choice(up)
         seconds = _pause(world, random, [node])
         if random.random() < _PAUSED_ISOLATED_SHARE:
-            # Keep the node isolated for a while after it resumes. A paused leader then does not notice that a new leader was
+            # Isolate the node, usually until a while after it resumes. A paused leader then does not notice that a new leader was
             # elected. Even so, it must not return stale data for a linearizable read.
             isolate(world, node.node_id, seconds + random.uniform(0.1, 2.0))
 
@@ -337,7 +337,7 @@ def _pause(world: CheckedWorld, random: Random, nodes: list[SimulatedNode]) -> f
 
 
 def slow_jobs(world: CheckedWorld, limit_seconds: float) -> None:
-    """Make each background job, such as writing or loading a snapshot, take a random time of up to `limit_seconds`."""
+    """Give each background job, such as writing or loading a snapshot, a random computing time of up to `limit_seconds`."""
 
     def draw(random: Random) -> float:
         seconds = random.uniform(0.0, limit_seconds) if limit_seconds else 0.0
@@ -398,7 +398,7 @@ def failing_disk(world: CheckedWorld, random: Random) -> None:
 
 
 def full_disk(world: CheckedWorld, random: Random) -> None:
-    """Leave one disk with almost no free space for a while, so that appending to the log or writing a snapshot fails."""
+    """Leave one disk with almost no free space for a while, so that appending to the log or writing a snapshot can fail."""
     node = random.choice(list(world.nodes.values()))
     if node.disk.capacity_bytes is not None:
         return
@@ -475,7 +475,7 @@ def _can_lose_voter(world: CheckedWorld) -> bool:
 
 # --- members and leaders --------------------------------------------------------------------------
 
-#: The longest time after its request at which the removal of a member may still be committed.
+#: The simulation assumes that the removal of a member is committed within this time after its request, or never.
 CHANGE_SECONDS = 15.0
 #: The probability that the leader is isolated after it was asked to remove a member.
 _ISOLATED_SHARE = 0.4
@@ -615,7 +615,7 @@ def transfer_leadership(world: CheckedWorld) -> None:
 def _change_by_member(world: CheckedWorld, change: MemberChange, node_id: str) -> None:
     """Request a removal or a leadership transfer through a running member, as an operator does over HTTP.
 
-    The member forwards the request to the leader, and responds when the change is complete.
+    The member forwards the request unless it is the leader itself, and responds when the change is complete.
     """
     member = next((member for member in world.members() if member.is_up), None)
     if member is None or member.instance is None:

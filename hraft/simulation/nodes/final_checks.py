@@ -29,13 +29,13 @@ from hraft.simulation.nodes.workload import Workload
 SETTLE_SECONDS = 60.0
 #: A write must be acknowledged within this many election timeouts.
 WRITE_TIMEOUTS_COUNT = 5
-#: A write must be acknowledged within this many election timeouts if the leader has crashed and a new leader is needed first.
+#: In `_check_catch_up`, a write may take this many election timeouts, because the leader may crash and need to be replaced first.
 FAILOVER_TIMEOUTS_COUNT = 10
 #: In `_check_catch_up`, the lagging member takes at least this many election timeouts to load its first snapshot.
 LOAD_TIMEOUTS_COUNT = 20
-#: In `_check_catch_up`, the longest time that loading each further snapshot takes.
+#: In `_check_catch_up`, the longest computing time of each later background job, such as loading a further snapshot.
 LOAD_SECONDS = 5.0
-#: How long the cluster runs without client requests before its history and state are checked. All leases expire within this time.
+#: How long the cluster runs without client writes before its history and state are checked. All leases expire within this time.
 QUIET_SECONDS = 15.0
 _RETRY_SECONDS = 0.1
 _CHECKED_BYTES = 200_000

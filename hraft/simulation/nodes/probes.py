@@ -72,7 +72,10 @@ _SAME_NODE_CHANCE = 0.8
 
 
 class Watcher:
-    """A client that watches the whole store. It switches nodes at random, and resumes after the last revision it received."""
+    """A client that watches the whole store. It switches nodes at random, and resumes after the last revision it received.
+
+    If the node's history no longer reaches back to that revision, the client skips to the node's current revision.
+    """
 
     def __init__(self, world: CheckedWorld, name: str) -> None:
         self._world = world
@@ -203,8 +206,8 @@ class LeaseChecks:
         Call this long after the last renewal.
         """
         leases = store.leases_after(0)
-        # If the run began at feature level 0, ignore keys without a lease. At that level, a key that is written after its lease
-        # has expired stays in the store without a lease.
+        # If the run began at feature level 0, ignore keys without a lease. At that level, a key that is overwritten just after
+        # its lease has expired can stay in the store without a lease.
         is_old = self._world.shape.release_level == 0
         keys = [key for key, record in store.range(_KEYS_PREFIX, b"leased0") if record.lease or not is_old]
         if leases or keys:
@@ -241,7 +244,7 @@ class LeaseHolder:
         self._is_stopped = True
 
     def probe(self, node: SimulatedNode) -> None:
-        """With some probability, renew the lease one last time through `node`, which was just elected, resumed or started."""
+        """With some probability, renew the lease one last time through `node`, for example just after it was elected."""
         if self._lease is None or node.instance is None or self._is_stopped:
             return
         if self._random.random() < _PROBE_CHANCE:
