@@ -48,11 +48,11 @@ def doctor(session: Session, directories: tuple[str, ...], quiet: bool, ignored:
 
     The command checks all members, but needs the address of only one. If it connects through a load balancer or a port forward,
     it relies on information from the leader to check the quorum. A member that is online, but that this command cannot reach, is
-    skipped with a note.
+    normally skipped with a note.
 
     If the nodes have detected another cluster (split brain), the command prints a line for each cluster, and the steps for
-    keeping one of the clusters. The command sends credentials to the other cluster only if both clusters originate from the same
-    data.
+    keeping one of the clusters. The command sends credentials to a node of the other cluster only if that node is one of the
+    given endpoints, or if both clusters originate from the same data.
 
     With `--dir`, the command checks the permissions, the file system and the free space of a data directory. If no node uses the
     directory, the command also verifies all files.
