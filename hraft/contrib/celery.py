@@ -363,7 +363,7 @@ def _can_replace(scheduler: Scheduler, configured: object) -> bool:
 
 
 def _warn_of_ignored_settings(app: Celery) -> None:
-    """Warn about `hraft_beat` settings that have no effect, such as the uppercase `HRAFT_BEAT_PREFIX`.
+    """Warn about `hraft_beat` settings that have no effect, such as one that is written in uppercase.
 
     Celery translates only its own uppercase setting names. This scheduler must not start to read the ignored names either: beats
     of an old and a new hraft release could then use different prefixes, and so hold separate elections.
