@@ -19,9 +19,9 @@ from hraft.lab.state import Event, State, check_message, read_state
 from hraft.lab.student_file import Process, StudentFile
 from hraft.study.views import EntryView, NodeView, are_separated
 
-#: One call of a method can use `send` and `persist` this often. More is taken for an endless loop.
+#: How often one call of a student's method may call `send`, and how often `persist`. More calls are reported as an endless loop.
 _SENT_COUNT = _SAVES_COUNT = 1000
-#: More waiting messages are a flood.
+#: The limit on undelivered messages. Above the limit, a message handler that sends several messages is reported as a flood.
 WIRE_COUNT = 5000
 
 
@@ -42,13 +42,13 @@ class Server:
         self._peers, self._commands = peers, commands
         self.is_up = True
         self.disk = disk
-        #: The state after the last call that had no wrong types. After a crash, this is the state on the disk.
+        #: The node's state after the last method call that ended without an error. After a crash, this is the state on the disk.
         self.state = disk
-        #: What the current call has done.
+        #: The receiver and the message of each `send` in the current method call.
         self.sent: list[tuple[str, Message]] = []
         self.has_reset_timer = False
         self._saves_count = 0
-        #: The ticks until the election timer fires. With 0, the next tick draws a new timeout.
+        #: The ticks until the election timer fires. 0 means that the next tick restarts the timer with a new random timeout.
         self.election_ticks = 0
         self.heartbeat_ticks = 0
         process.call(self._create_node, (), name, "__init__")
@@ -57,7 +57,7 @@ class Server:
         node = object.__new__(self.process.raft_class)
         node.name, node.peers, node._lab_machine = self.name, list(self._peers), self
         self.node = node
-        # The student's own __init__ can read the state, but must not replace what the disk has.
+        # Restore the state twice: the student's own `__init__` may read the state, but must not replace the saved values.
         self._restore()
         type(node).__init__(node)
         self._restore()
@@ -102,24 +102,31 @@ class LabCluster:
     """Calls the student's nodes, and checks the properties after each call. Each event can raise a Failure."""
 
     def __init__(self, file: StudentFile, processes: dict[str, Process] | None = None) -> None:
-        """With `processes`, each node's first start reuses the process under its name there, or adds one."""
+        """Create a cluster that has no nodes until `start_all` is called.
+
+        `processes` maps node names to loaded copies of the student's module. At its first start, a node reuses the copy under its
+        name. If there is none, the cluster loads a new copy and adds it to `processes`.
+        """
         self._file = file
         self._processes = {} if processes is None else processes
         self.servers: dict[str, Server] = {}
         self.wire: list[Envelope] = []
         self.partitions: list[frozenset[str]] = []
         self.harm: str | None = None
-        #: The network shortens each AppendEntries message to this many entries. Raft allows a leader to send only some entries.
+        #: The network shortens each AppendEntries message to at most this many entries. None means no limit. Shortening is valid,
+        #: because Raft allows a leader to send only some of its entries.
         self.entries_count: int | None = None
         self.events_count = 0
-        #: Get the node, the method and the arguments before each call, and the effects after it.
+        #: Called before each call of a student's method, with the node's name, the method's name and the arguments.
         self.before_event: Callable[[str, str, tuple[Any, ...]], object] | None = None
+        #: Called after a student's method has returned, with the effects of that call.
         self.after_event: Callable[[Event], object] | None = None
         self._names: list[str] = []
         self._commands: Counter[str] = Counter()
         self._accepted: dict[int, list[str]] = {}
         self.safety = SafetyChecker(self._commands)
-        #: Exists during a fault-free period of a majority. Each step that can disturb the nodes sets it to None.
+        #: The liveness checker, while time passes without faults for a connected majority, and otherwise None. Each step that can
+        #: disturb the nodes resets this attribute to None.
         self.liveness: LivenessChecker | None = None
         self._chance = Random(1)
 
@@ -168,7 +175,8 @@ class LabCluster:
 
     def _take_sent(self, server: Server) -> list[tuple[str, Message]]:
         sent, server.sent = server.sent, []
-        # A loop over a set of names has another order in each process. A replay must not depend on that order.
+        # Sort the messages by receiver, so that a replay has the same order. The student's code may loop over a set of names, and
+        # the order of such a set differs between Python processes.
         sent.sort(key=lambda each: each[0])
         if self.entries_count is not None:
             for position, (to, message) in enumerate(sent):
@@ -177,7 +185,10 @@ class LabCluster:
         return sent
 
     def settle(self, name: str) -> None:
-        """Do nothing: `call` has sent the messages. The recording of a page observes each event here."""
+        """Do nothing, because `call` has already sent the node's messages.
+
+        The recorder for HTML pages (`hraft.study.recording`) wraps this method to observe each event.
+        """
 
     def deliver(self, envelope: Envelope) -> None:
         if self.servers[envelope.to].is_up:
@@ -219,7 +230,8 @@ class LabCluster:
         """Deliver messages until none is left. Those from and to the nodes in `cut_off` are lost."""
         if not self.wire:
             return
-        # Each waiting message can begin an exchange that goes back through the whole log, and forward again.
+        # The limit on deliveries grows with the longest log. Each waiting message can begin an exchange in which a leader goes
+        # back through its whole log to find a match, and then sends all entries again.
         longest = max(len(server.state.log) for server in self.servers.values())
         limit = max(WIRE_COUNT, 10 * longest * len(self.wire))
         for _ in range(limit):

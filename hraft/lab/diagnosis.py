@@ -39,8 +39,9 @@ class Diagnosis:
     """Follows the events of one run."""
 
     def __init__(self) -> None:
-        #: By a node and a term: the candidate that the node has voted for, and the other nodes whose votes have reached it.
+        #: Maps a node and a term to the first candidate that the node has voted for in that term.
         self._votes_given: dict[tuple[str, int], str] = {}
+        #: Maps a node and a term to the other nodes whose votes the node has received for that term.
         self._votes_received: dict[tuple[str, int], set[str]] = {}
 
     def deviations(self, event: Event, states: Mapping[str, State]) -> Iterator[Deviation]:
@@ -125,7 +126,7 @@ def _of_start(event: Event) -> Iterator[Deviation]:
 
 
 def _of_terms(event: Event) -> Iterator[Deviation]:
-    """Check the rules that hold for all messages."""
+    """Check the rules about terms and votes that apply to each received message, whatever its type."""
     if len(event.arguments) != 2:
         return
     name, before, after, term = event.name, event.before, event.after, event.arguments[1].term
@@ -208,7 +209,7 @@ def _of_append(event: Event, leader: str, request: AppendEntries) -> Iterator[De
 
 
 def _of_commit(event: Event, states: Mapping[str, State]) -> Iterator[Deviation]:
-    """Check a commit that a node has decided by itself."""
+    """Check a commit index that a node has raised by itself, and not in response to a leader's AppendEntries."""
     name, after, index = event.name, event.after, event.after.commit_index
     if index > after.last_index:
         return

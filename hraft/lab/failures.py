@@ -51,7 +51,9 @@ class CodeError(Failure):
 
 
 class Misuse(BaseException):
-    """Raised into the student's code by `send` and `persist`, so that the report can quote the calling line.
+    """The student's code has used the lab incorrectly, for example with a value of a wrong type.
 
-    It is no `Exception`, so that `except Exception` in the student's code does not hide it.
+    `send` and `persist` raise this exception into the student's code, so that the report can quote the calling line. The checks
+    after a method has returned also raise it. It does not derive from `Exception`, so that `except Exception` in the student's
+    code does not hide it.
     """

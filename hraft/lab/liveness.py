@@ -15,9 +15,11 @@ from hraft.lab.state import Event, State
 
 HEARTBEAT_TICKS = 3
 SHORTEST_TIMEOUT_TICKS, LONGEST_TIMEOUT_TICKS = 10, 20
-#: After two heartbeat intervals, each node has heard from a new leader, and has no reason for an election.
+#: A leader counts as established once it has led for this many ticks. After two heartbeat intervals, each connected node has
+#: received a heartbeat, and has no reason to begin an election.
 _ESTABLISHED_TICKS = 2 * HEARTBEAT_TICKS + 1
-#: About 50 rounds of elections. A right cluster rarely needs more than a few, even if only one node can win.
+#: A connected majority must have an established leader after this many ticks, which allow about 50 rounds of elections. A correct
+#: cluster rarely needs more than a few rounds, even if only one node can win.
 _ELECTION_DEADLINE_TICKS = 600
 
 
@@ -29,9 +31,10 @@ class LivenessChecker:
         self.group = group
         self._accepted = accepted
         self._ticks = 0
-        #: The name and the term of the latest leader, and for how many ticks it has led.
+        #: The leader of the group's highest term ("" if there is none), that term, and for how many ticks the leader has led.
         self.leader, self._term, self.led_ticks = "", 0, 0
-        #: For how many ticks the leader has had the same number of commands, without all being committed.
+        #: `waited_ticks` counts the ticks in which some node of the group has not yet committed all commands of the leader. It
+        #: restarts at 0 when the number of these commands, `_commands_count`, changes.
         self.waited_ticks, self._commands_count = 0, 0
         #: The tick at which each node last got an AppendEntries message, and whether it then reset its election timer.
         self._contacts: dict[str, tuple[int, bool]] = {}
@@ -83,7 +86,8 @@ class LivenessChecker:
         missing = {name: Counter(commands) - self._committed_by(state) for name, state in states.items()}
         late = [name for name in states if missing[name]]
         self.waited_ticks = self.waited_ticks + 1 if late else 0
-        # The slowest right leader goes back by one entry for each heartbeat, and then forward by one entry for each heartbeat.
+        # The deadline allows for the slowest correct leader. That leader goes back by one entry per heartbeat until the logs
+        # match, and then sends one entry per heartbeat.
         if self.waited_ticks <= HEARTBEAT_TICKS * (2 * len(states[self.leader].log) + 10):
             return
         name = self.leader if self.leader in late else late[0]

@@ -57,7 +57,7 @@ class AppendEntriesResponse:
     """The response to AppendEntries, with the receiver's current term.
 
     After a success, `match_index` is the index up to which the receiver's log is known to equal the leader's. In a refusal,
-    `match_index` is a free hint for the leader, which the lab does not check.
+    `match_index` can be any hint for the leader, and the lab does not check its value.
     """
 
     term: int

@@ -34,7 +34,7 @@ class Level(IntEnum):
 
 
 class RunFailed(Exception):
-    """Ends the moves of a run. The run's runner has the failure."""
+    """Aborts a run whose last step has failed. `Run.runner.failure` describes the failure."""
 
 
 class Run:
@@ -85,9 +85,10 @@ class Run:
         return others[: len(self.names) // 2]
 
     def elect(self, candidate: str, voters: Sequence[str], verb: str = "deliver") -> None:
-        """Try to elect a candidate by these voters. Its first AppendEntries messages stay on the wire.
+        """Try to elect a candidate with the votes of `voters`. The new leader's first AppendEntries messages stay undelivered.
 
-        With the verb `reorder`, older messages on the same links keep waiting, too.
+        `verb` is the step that delivers the requests and the votes. `reorder` delivers only the newest message between two nodes,
+        so their older messages stay undelivered.
         """
         if self.is_leader(candidate):
             # A leader of an earlier term must first learn of a later term.
@@ -112,7 +113,10 @@ class Run:
                 self.step("propose", leader, command)
 
     def replicate(self, leader: str, follower: str, index: int | None = None, is_acknowledged: bool = True) -> None:
-        """Let a leader bring a follower's log up to `index`, or to its end. The last response can stay on the wire."""
+        """Let a leader replicate its log to a follower, up to `index`. If `index` is None, replicate the whole log.
+
+        If `is_acknowledged` is False, the follower's last response stays undelivered.
+        """
         for _ in range(_ROUND_TRIPS_COUNT):
             if not self.is_leader(leader):
                 return
@@ -129,8 +133,8 @@ class Run:
     def attack_commits(self) -> None:
         """If a node could be elected without the last committed entry, elect that node.
 
-        This is never possible in a right Raft. The move turns a wrong commit into a violation of Leader Completeness, which
-        random moves would often repair by chance.
+        A correct Raft never has such a node. The election turns a wrong commit into a violation of Leader Completeness. Without
+        this move, later random moves would often repair the wrong commit by chance, and so hide the bug.
         """
         index = len(self.cluster.safety.commits) - 1
         entry = self.cluster.safety.commits[index].entry
@@ -150,20 +154,26 @@ class Run:
             return
 
     def check_liveness(self, cut_off: Sequence[str] = ()) -> None:
-        """End all faults, except that a minority can stay cut off. A leader must then stay, and commit a command."""
+        """Let time pass without faults, except that the minority in `cut_off` stays disconnected.
+
+        One node must then remain the leader. From `Level.COMMANDS` on, that leader must also commit a new command.
+        """
         self._wait(lambda liveness: liveness.led_ticks > LONGEST_TIMEOUT_TICKS, cut_off)
         if self.level >= Level.COMMANDS and self.cluster.liveness:
             self.step("propose", self.cluster.liveness.leader, "x")
             self._wait(lambda liveness: liveness.waited_ticks == 0, cut_off)
 
     def _wait(self, is_done: Callable[[LivenessChecker], bool], cut_off: Sequence[str]) -> None:
-        """Let time pass as one step. The liveness checker fails the run if the condition takes too long."""
+        """Let time pass until `is_done` returns True, and record all these ticks as one `pass-time` step.
+
+        The liveness checker fails the run if the wait takes too long.
+        """
         ticks = 0
         while True:
             ticks += 1
             self.runner.apply(("pass-time", "1", *cut_off))
             if self.runner.failure:
-                # A shrunk run has other random timeouts, and may need more time to fail.
+                # Record more ticks than have passed. A shrunk run has different random timeouts, and may need longer to fail.
                 self.steps.append(("pass-time", str((ticks // 50 + 2) * 50), *cut_off))
                 raise RunFailed
             if self.cluster.liveness and is_done(self.cluster.liveness):

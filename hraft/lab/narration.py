@@ -8,7 +8,7 @@ from reprlib import repr as short_repr
 from hraft.lab.messages import AppendEntries, AppendEntriesResponse, Entry, Message, RequestVote
 from hraft.lab.state import Event, State
 
-#: Of more entries in one line, only the first and the last are shown.
+#: The most entries that one line lists. A longer list is shortened to its first and last entry.
 _ENTRIES_COUNT = 6
 
 
@@ -48,7 +48,7 @@ def text_of(message: Message) -> str:
 
 
 def label_of(message: Message) -> str:
-    """Return the few letters that fit on the arrow of a message."""
+    """Return a short label for the arrow that represents a message on an HTML page."""
     if isinstance(message, AppendEntries):
         first, last = message.prev_log_index + 1, message.prev_log_index + len(message.entries)
         if not message.entries:

@@ -31,15 +31,15 @@ class Node:
     #: The names of the other nodes.
     peers: list[str]
 
-    #: These three attributes survive a crash, with the values that they had at the last `persist()`.
+    #: `current_term`, `voted_for` and `log` survive a crash, with the values that they had at the last `persist()`.
     current_term: int
     voted_for: str | None
     #: `log[0]` is a placeholder of term 0, so the first real entry has index 1, as in the paper.
     log: list[Entry]
 
-    #: "follower", "candidate" or "leader". Each start begins as a follower.
+    #: "follower", "candidate" or "leader". The node is a follower after each start.
     role: str
-    #: The index of the last entry that this node knows to be committed. Each start begins with 0.
+    #: The index of the last entry that this node knows to be committed. It is 0 after each start.
     commit_index: int
 
     _lab_machine: Machine

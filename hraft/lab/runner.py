@@ -18,12 +18,12 @@ from hraft.study.steps import StepRunner, WrongStep, number_in, parse_voters
 #: A step as its words, such as ("deliver", "n1->n2").
 Step = tuple[str, ...]
 
-#: Steps that do not end a fault-free period.
+#: The steps that inject no fault, and so do not end a running liveness check.
 _HARMLESS_STEPS = ("pass-time", "propose", "heartbeat", "log", "help")
-#: A step describes this many events in full. Of the later events, it describes only as many again, and only those that change
-#: the state of a node.
+#: The output of a step describes this many events in full. It then describes up to this many further events, but only those that
+#: change a node's state or cause a warning. An event that answers a client is described regardless of these limits.
 _EVENTS_COUNT = 16
-#: Further warnings in one step are mostly consequences of the first ones.
+#: The most warnings that one step reports. Further warnings are mostly consequences of the first ones.
 _WARNINGS_COUNT = 3
 _TIMERS = {"on_election_timeout": "election", "on_heartbeat_timeout": "heartbeat"}
 
@@ -55,10 +55,11 @@ class LabRunner(StepRunner[LabCluster]):
         super().__init__()
         self._file, self._is_narrated = file, is_narrated
         self._entries_count: int | None = None
-        #: For the current step: its verb, and the numbers of its events that were described, and that were left out.
+        #: The verb of the current step, and how many of the step's events were described and how many were omitted.
         self._verb, self._described_count, self._omitted_count = "", 0, 0
-        #: The line that names the current event, unless the description already has it. And the lines of the last omitted event.
+        #: The line that names the current event. The list is emptied when the event's description gets that line.
         self._heading: list[str] = []
+        #: The lines that describe the latest event, if that event was omitted. They are output if the step then fails.
         self._last_omitted: list[str] = []
         self._begin({name: State() for name in names}, processes)
 
@@ -142,7 +143,7 @@ class LabRunner(StepRunner[LabCluster]):
     # --- the steps -------------------------------------------------------------------------------
 
     def campaign(self, node: str) -> None:
-        """Call its on_election_timeout."""
+        """Call a node's on_election_timeout."""
         if self._role_of(node) == "leader":
             raise WrongStep(f"{node} leads, and has no election timer; `heartbeat {node}` lets it send heartbeats")
         self.cluster.call(node, "on_election_timeout")
@@ -241,7 +242,7 @@ class LabRunner(StepRunner[LabCluster]):
             self.told.append(f"{name} is down")
 
     def _announce(self, name: str, method: str, arguments: tuple[Any, ...]) -> None:
-        """Name an event before the student's code runs, so that its `print` and `breakpoint` appear in their place."""
+        """Output the heading of an event before the student's code runs, so that `print` and `breakpoint` appear below it."""
         self._heading, self._last_omitted = [], []
         if len(arguments) == 2:
             self._heading = [f"{arguments[0]}->{name} {narration.text_of(arguments[1])}"]
@@ -289,7 +290,10 @@ class LabRunner(StepRunner[LabCluster]):
         return lines
 
     def _answer_clients(self, event: Event) -> list[str]:
-        """Return the responses to the clients of a node whose writes its new commits decide."""
+        """Return a line for each waiting client of the event's node whose write is decided by the newly committed entries.
+
+        A write has succeeded if its entry is committed. It has failed if an entry of a later term is committed first.
+        """
         answers = []
         for entry in event.after.log[event.before.commit_index + 1 : event.after.commit_index + 1]:
             for client in [client for client in self._clients if client[0] == event.name]:

@@ -1,4 +1,7 @@
-"""Checks the five properties of the paper's Figure 3 after each event, against all that any node has done before."""
+"""Checks the five safety properties of the Raft paper's Figure 3, and that no command is committed more often than it was sent.
+
+The checks compare each change of a node with all leaders, entries and commits that the run has had so far.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,7 @@ class SafetyChecker:
             commits_count = len(self.commits)
             self._check_commits(name, before, after)
             if len(self.commits) > commits_count:
-                # The leader of a later term may have been elected before this commit.
+                # Check the current leaders against the new commits, because a leader of a later term may already be elected.
                 for other, state in nodes:
                     if state.role == "leader":
                         self._check_completeness(other, state)
@@ -70,7 +73,10 @@ class SafetyChecker:
         raise Violation(text, "Leader Append-Only", "5.3")
 
     def _check_log_matching(self, name: str, state: State) -> None:
-        """By induction, logs match if an index and a term always stand for the same command and the same previous term."""
+        """Check that an index and a term identify the same command, and the same term of the previous entry, in all logs.
+
+        The Log Matching property follows from this by induction.
+        """
         log = state.log
         for index in range(1, len(log)):
             entry, previous_term = log[index], log[index - 1].term
@@ -89,7 +95,11 @@ class SafetyChecker:
                 raise Violation(text, "Log Matching", "5.3")
 
     def _check_commits(self, name: str, before: State, after: State) -> None:
-        """The commit index itself may fall, as it can if Figure 2 is taken literally. The entries below it must stay."""
+        """Record the node's new commits, and check that its committed entries equal those that were committed first.
+
+        The commit index itself may decrease, as it can if the paper's Figure 2 is taken literally. But the entries up to the
+        previous commit index must stay unchanged.
+        """
         for index in range(1, max(before.commit_index, after.commit_index) + 1):
             if index > after.last_index:
                 if index <= before.commit_index:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from hraft.lab.moves import Level, Run
 
-#: The random moves, each with the level from which on it occurs.
+#: Maps each kind of random move to the lowest level at which that move occurs.
 _MOVES = {
     **dict.fromkeys(("elect", "campaign", "ask", "heartbeat", "replicate", "deliver", "settle"), Level.ELECTIONS),
     **dict.fromkeys(("write", "commit"), Level.COMMANDS),
@@ -19,7 +19,7 @@ _MOVES = {
 
 
 def random_moves(run: Run) -> None:
-    """Make random moves. Each run favours other kinds of moves, and leaves some out, which is known as swarm testing."""
+    """Make random moves. Each run favours different kinds of moves and can omit some kinds, which is known as swarm testing."""
     chance = run.chance
     kinds = [kind for kind, level in _MOVES.items() if level <= run.level]
     weights = [chance.choice((0, 1, 1, 4)) + (kind in ("elect", "write", "restart")) for kind in kinds]
@@ -34,7 +34,7 @@ def _random_move(run: Run, kind: str) -> None:
     name = chance.choice(run.names)
     leaders = [each for each in run.names if run.is_leader(each)]
     if kind == "elect":
-        # Voters at random also ask nodes that must refuse.
+        # Half of the elections use random voters, so that the candidate also asks nodes that must refuse their vote.
         voters = run.voters_for(name) if chance.random() < 0.5 else run.others(name)[: len(run.names) // 2]
         run.elect(name, voters, _any_verb(run))
     elif kind == "campaign":
@@ -83,7 +83,7 @@ def _sometimes_restart(run: Run) -> None:
 
 
 def competing_candidates(run: Run) -> None:
-    """Two or three candidates ask in the same terms, while the requests, the votes and the first heartbeats are delayed."""
+    """Two or three candidates campaign in the same terms, while requests, votes and the first heartbeats are delayed."""
     chance = run.chance
     candidates = chance.sample(run.names, chance.choice((2, 2, 3)))
     for _ in range(chance.randint(1, 3)):
@@ -122,7 +122,7 @@ def leaders_take_turns(run: Run) -> None:
 
 
 def new_leader_repairs_a_log(run: Run) -> None:
-    """A new leader finds a follower with conflicting entries, while its requests are lost and its responses are late."""
+    """A new leader repairs a follower's conflicting entries, while requests can be lost and responses can be late."""
     chance = run.chance
     first, second, *voters = run.names
     run.elect(first, voters)
@@ -152,7 +152,9 @@ def figure_8(run: Run) -> None:
     first, *middle, second = run.names
     quorum_count = len(run.names) // 2
     if run.level >= Level.NETWORK_FAULTS:
-        run.step("entries-per-message", "1")  # Otherwise a no-op of the later term travels with the old entry.
+        # Send one entry per message. Otherwise, if the student's leader appends a no-op entry in its new term, that no-op would
+        # reach the followers together with the old entry.
+        run.step("entries-per-message", "1")
     run.elect(first, middle[:quorum_count])
     run.write(first)
     _lose_messages(run)
@@ -184,7 +186,8 @@ def old_leader_returns(run: Run) -> None:
     run.elect(second, voters)
     run.write(second)
     for name in (second, voters[0]):
-        run.on_link("deliver", first, name)  # These entries of the first term are refused now.
+        # Deliver the messages from the old term of `first`. Both receivers are in a later term now, and must refuse them.
+        run.on_link("deliver", first, name)
     run.replicate(second, first)
     run.elect(first, voters)
     run.write(first)
@@ -200,7 +203,8 @@ def deposed_leader_gets_heartbeats(run: Run) -> None:
     run.write(first, run.chance.randint(1, 2))
     _lose_messages(run)
     for _ in range(run.chance.randint(1, 2)):
-        # After a second election, the new leader's heartbeats begin beyond the entries that both logs have.
+        # The leader of a second iteration begins with an entry that `first` lacks. So the `prev_log_index` of its heartbeats is
+        # beyond the entries that it shares with `first`.
         run.elect(second, voters)
         run.write(second)
         for follower in voters:
@@ -213,7 +217,7 @@ def deposed_leader_gets_heartbeats(run: Run) -> None:
 
 
 def voters_restart(run: Run) -> None:
-    """Two candidates ask in the same term. One wins, and nodes restart before the requests of the other one arrive."""
+    """Two candidates campaign in the same term. One wins, and nodes restart before the loser's vote requests arrive."""
     chance = run.chance
     for _ in range(chance.randint(0, 2)):
         run.step("campaign", chance.choice(run.names))
@@ -227,7 +231,8 @@ def voters_restart(run: Run) -> None:
     for voter in run.others(second):
         run.step("restart", voter)
         run.on_link("deliver", second, voter)
-        run.on_link("reorder", voter, second)  # The vote overtakes the heartbeats of the first winner.
+        # Deliver only the newest message. If `voter` is `first`, its response overtakes the heartbeats that it sent as leader.
+        run.on_link("reorder", voter, second)
 
 
 def longest_log_is_stale(run: Run) -> None:

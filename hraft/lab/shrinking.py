@@ -11,9 +11,10 @@ from hraft.lab.runner import LabRunner, Step
 from hraft.lab.student_file import StudentFile
 from hraft.study.steps import WrongStep
 
-#: Shrinking ends after this many calls of the student's code, even if more is possible. This takes a few seconds.
+#: The budget for shrinking. Each call of the student's code and each step of an attempt count as one. Shrinking ends when the
+#: budget is used up, which takes a few seconds, even if more steps could be removed.
 _EVENTS_COUNT = 150_000
-#: A step with more links would be hard to read.
+#: The most links, such as `n1->n2`, that are merged into one `deliver` or `drop` step. A longer step would be hard to read.
 _LINKS_COUNT = 8
 
 
@@ -49,7 +50,10 @@ class Shrinker:
         return steps
 
     def _failing_part(self, steps: list[Step]) -> list[Step] | None:
-        """Return the steps up to the failure, without those that have become impossible. Return None if nothing fails."""
+        """Replay the steps, and return those up to the failure, without the steps that have become impossible.
+
+        Return None if nothing fails, or if the budget for shrinking is used up.
+        """
         if self.is_exhausted:
             return None
         runner = LabRunner(self._file, is_narrated=False)
@@ -69,13 +73,16 @@ class Shrinker:
 
 
 def _fits(step: Step, runner: LabRunner) -> bool:
-    """Return whether the cluster has all nodes of a step. Without the step `voters`, it has only three."""
+    """Return whether all nodes that a step names exist. If shrinking has removed the step `voters`, only n1 to n3 exist."""
     names = [name for word in step[1:] for name in word.split("->") if name.startswith("n") and name[1:].isdigit()]
     return step[0] == "voters" or all(name in runner.cluster.servers for name in names)
 
 
 def _simplifications(steps: list[Step]) -> Iterator[list[Step]]:
-    """Yield variants with one simpler step. No variant leads back to an earlier one, so shrinking ends."""
+    """Yield variants of `steps` in which one step is simplified, or two steps are removed.
+
+    No sequence of these changes leads back to an earlier variant, so shrinking ends.
+    """
     for position, step in enumerate(steps):
         before, after = steps[:position], steps[position + 1 :]
         verb = step[0]
@@ -90,9 +97,11 @@ def _simplifications(steps: list[Step]) -> Iterator[list[Step]]:
                 if ticks < int(step[1]):
                     yield [*before, (verb, str(ticks), *step[2:]), *after]
             if after and after[0][0] == "propose":
-                # Name the leader instead of waiting for an election, so that the earlier steps do not decide who wins.
+                # Replace the wait for an election with a campaign of the node that gets the next command. Then the earlier steps
+                # do not decide which node wins.
                 yield [*before, ("campaign", after[0][1]), ("settle",), *after]
-    # Two steps that are apart can depend on each other, such as two campaigns that keep the terms of two candidates equal.
+    # Remove campaigns and proposals in pairs. Two steps that are not adjacent can depend on each other, such as two campaigns
+    # that keep the terms of two candidates equal.
     campaigns = [position for position, step in enumerate(steps) if step[0] in ("campaign", "propose")]
     for first in campaigns:
         for second in campaigns:

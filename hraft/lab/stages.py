@@ -16,7 +16,8 @@ from hraft.lab.shrinking import Shrinker
 from hraft.lab.student_file import Process, StudentFile, silenced
 
 DEFAULT_RUNS_COUNT = 1500
-#: After a failure, the search goes on for some runs, because another failure may shrink further. It stops if the steps are few.
+#: After a failure, the search tries more runs, because another failure may shrink to fewer steps. These constants limit the
+#: number of further runs and of further failures. The search also stops once a failure has at most `_FEW_STEPS_COUNT` steps.
 _FURTHER_RUNS_COUNT, _FURTHER_FAILURES_COUNT, _FEW_STEPS_COUNT = 200, 6, 8
 
 
@@ -42,7 +43,11 @@ STAGES = (
 
 @dataclass
 class Result:
-    """How much a search has tried, and its first failure with the shortest steps that fail, if there is one."""
+    """The outcome of a search: how many runs and events it has tried, and its first failure, if any.
+
+    `steps` is the shortest counterexample that the search has found, or None without a failure. These steps can end with a
+    different failure than `failure`.
+    """
 
     runs_count: int = 0
     events_count: int = 0
@@ -51,9 +56,10 @@ class Result:
 
 
 def search(file: StudentFile, level: Level, runs_count: int, seed: int, on_run: Callable[[int], object] = int) -> Result:
-    """Try runs until one fails, and shrink that run. `on_run` gets the number of runs that have passed.
+    """Try up to `runs_count` runs until one fails, and shrink that run.
 
-    Raises CodeError if the nodes cannot start. The same arguments give the same result on each machine.
+    After each run that passes, `on_run` is called with the number of runs so far. Raises CodeError if the nodes cannot start. If
+    the student's code is deterministic, the same arguments give the same result on each machine.
     """
     result = Result()
     processes: dict[str, Process] = {}
@@ -72,9 +78,11 @@ def search(file: StudentFile, level: Level, runs_count: int, seed: int, on_run: 
 
 
 def _try_with_shared_processes(file: StudentFile, level: Level, seed: int, number: int, processes: dict[str, Process]) -> Run:
-    """Try a run with the processes of earlier runs, because executing a file with a dataclass takes longer than a whole run.
+    """Try a run that reuses `processes`, the copies of the student's module that earlier runs have loaded.
 
-    A failure could then come from a global variable of an earlier run. So it only counts if new processes repeat it.
+    Reuse saves time, because executing a file that defines a dataclass takes longer than a whole run. But a global variable that
+    an earlier run has changed could cause a failure. So a failed run is tried again with newly loaded modules, and only that
+    second result counts.
     """
     with suppress(CodeError):
         run = _try_run(file, level, seed, number, processes)

@@ -44,11 +44,11 @@ from hraft.lab import AppendEntries, AppendEntriesResponse, Entry, Node, Request
 class Raft(Node):
     """One node. Stage 1 of the check needs only elections and empty heartbeats. Stage 2 adds the log.
 
-    If your new leader appends a no-op entry, stage 1 already tests your replication, so add that later.
+    If you want a new leader to append a no-op entry, add that after stage 1. With a no-op, stage 1 already tests replication.
     """
 
     def on_start(self) -> None:
-        """Set up your own attributes. This replaces __init__, and runs again after each crash.
+        """Set up your own attributes. Use this method instead of __init__. It runs again after each crash.
 
         A candidate will need to know who has voted for it. A leader will need two indexes for each peer: the next entry to
         send (nextIndex), and the last entry that the peer is known to have (matchIndex).
@@ -81,7 +81,7 @@ class Raft(Node):
         """Send AppendEntries to each peer, so that no peer begins an election (5.2). This is only called on a leader.
 
         From stage 2 on, include the entries from the peer's nextIndex on. prev_log_index and prev_log_term name the entry
-        before these (5.3). This also repeats what the network has lost.
+        before these (5.3). This also resends entries that the network has lost.
         """
 
     def on_append_entries(self, sender: str, message: AppendEntries) -> None:
@@ -97,7 +97,7 @@ class Raft(Node):
            Delete nothing else: the message may be older than one that you have already accepted.
         3. Append the entries that you do not have yet.
         4. Your log now equals the leader's up to prev_log_index + len(entries). That is the match_index of your response.
-           Raise commit_index to leader_commit, but not beyond that index.
+           Raise commit_index to leader_commit, but not beyond that match_index.
         """
 
     def on_command(self, command: str) -> None:
@@ -107,7 +107,7 @@ class Raft(Node):
         """
 
     def on_append_entries_response(self, sender: str, message: AppendEntriesResponse) -> None:
-        """Track the peer's log, if you are still the leader in the term of the response. Stage 1 needs only rule 1 above.
+        """Track the peer's log, if you still lead the term of the response. Stage 1 needs only rule 1 at the top of this file.
 
         After a refusal, lower the peer's nextIndex, but not below 1, and try again (5.3). After a success, raise the peer's
         matchIndex to match_index, and continue with the entry after it.

@@ -11,7 +11,7 @@ from hraft.lab.messages import HANDLERS, AppendEntries, AppendEntriesResponse, E
 from hraft.lab.node import Node
 
 PLACEHOLDER = Entry(0, None)
-#: Terms and indexes stay far below this in any run. The limit keeps the numbers printable.
+#: The highest term or index that the lab accepts, so that the numbers stay printable. Correct code stays far below this limit.
 _HIGHEST_NUMBER = 10**9
 
 
@@ -54,9 +54,10 @@ class Event(NamedTuple):
 
 
 def read_state(node: Node, known: State, commands: Collection[str]) -> State:
-    """Return the node's state, or `known` itself if nothing has changed. Raises Misuse if an attribute has a wrong type.
+    """Return the node's state. Raises Misuse if an attribute has a wrong type or an invalid value.
 
-    `commands` are those that clients have sent.
+    `known` is the node's previous state. If nothing has changed, that same object is returned. `commands` has the commands that
+    clients have sent. A log entry must have one of these commands, or None.
     """
     try:
         role, term, vote, log, commit_index = node.role, node.current_term, node.voted_for, node.log, node.commit_index
@@ -83,7 +84,7 @@ def read_state(node: Node, known: State, commands: Collection[str]) -> State:
 
 
 def check_message(message: Any, commands: Collection[str]) -> None:
-    """Raise Misuse unless this is one of the four messages, with fields of the right types."""
+    """Raise Misuse unless `message` is one of the four Raft messages, with fields of the right types."""
     kind = type(message)
     if kind not in HANDLERS:
         names = ", ".join(each.__name__ for each in HANDLERS)

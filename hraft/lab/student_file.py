@@ -19,7 +19,7 @@ from typing import Any
 from hraft.lab.failures import CodeError, Misuse
 from hraft.lab.node import Node
 
-#: All loops of one call can have this many iterations together. A right handler needs a few hundred.
+#: The limit on the total loop iterations in one call of the student's code. A correct handler needs a few hundred.
 _ITERATIONS_COUNT = 100_000
 #: The global function that each loop of the student's code calls. The underscores at the end prevent name mangling in classes.
 _COUNTER = "__count_iteration__"
@@ -37,7 +37,7 @@ class StudentFile:
         self.name = os.path.basename(path)
         self._path = os.path.abspath(path)
         self._lines = io.StringIO(source, newline=None).readlines()
-        # The debugger lists these lines, also if the file has an encoding that Python cannot read.
+        # Cache the source lines, so that the debugger can list them even if Python cannot read the file's encoding.
         linecache.cache[self._path] = (len(source), None, self._lines, self._path)
         try:
             tree = ast.parse(source, self._path)
@@ -90,7 +90,7 @@ class Process:
 
     def __init__(self, file: StudentFile) -> None:
         self._file = file
-        # The module `dataclasses` looks up the module of a class while the class is defined.
+        # Register the module in `sys.modules`, because `dataclasses` looks up a class's module there while the class is defined.
         module = sys.modules[_MODULE] = ModuleType(_MODULE)
         self._globals = vars(module)
         self.call(exec, (file.code, self._globals), file.name)
@@ -100,7 +100,10 @@ class Process:
         self.raft_class: type[Node] = raft_class
 
     def call(self, function: Callable[..., Any], arguments: tuple[Any, ...], *place: str) -> Any:
-        """Call the student's code, and return its result. Raises CodeError. `place` is the node and its method, or the file."""
+        """Call the student's code, and return its result. Raises CodeError if the code raises an exception or loops endlessly.
+
+        `place` names the code in the error message. It is either the names of the node and its method, or the file name.
+        """
         budget = repeat(True, _ITERATIONS_COUNT)
         self._globals[_COUNTER] = budget.__next__
         failure = result = None
@@ -141,16 +144,16 @@ def without_breakpoints() -> Iterator[None]:
 
 @contextmanager
 def silenced() -> Iterator[None]:
-    """Also discard the output of the student's code, for runs that the student does not see."""
+    """Discard the output of the student's code, and apply `without_breakpoints`. For runs that the student does not see."""
     with without_breakpoints(), redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()):
         yield
 
 
 def _count_iterations(tree: ast.Module) -> None:
-    """Begin each iteration of each loop with a call that raises StopIteration when the budget is used up.
+    """Insert a counter call at the start of each loop iteration. The call raises StopIteration when the budget is used up.
 
-    Unlike a timeout, this stops a loop at the same point on each machine, and leaves time for a debugger. The counter is a
-    built-in function, so the debugger does not step into it.
+    Unlike a timeout, the counter stops a loop at the same point on each machine, and does not expire while the student uses a
+    debugger. The counter is a built-in function, so the debugger does not step into it.
     """
     for node in ast.walk(tree):
         if isinstance(node, ast.While | ast.For):
@@ -173,5 +176,5 @@ def _is_empty_function(node: ast.AST) -> bool:
 
 
 def _first_line(function: Any) -> int:
-    """Return the line that the code object of a function names, which is that of its first decorator."""
+    """Return the `co_firstlineno` of a function definition: the line of its first decorator, or else the line of `def`."""
     return int(min(node.lineno for node in (function, *function.decorator_list)))
