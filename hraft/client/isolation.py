@@ -1,7 +1,7 @@
 """Test isolation: lets the pytest plugin redirect an application's clients to the node of each test.
 
-This applies to clients that were created without explicit endpoints, and to their mirrors. Outside of pytest, they are merely
-registered here when they are created, and their requests never pass through this module.
+This applies to clients that were created without explicit endpoints, and to their mirrors. Outside of pytest, these clients and
+their blocking mirrors are merely registered here when they are created, and no request passes through this module.
 """
 
 from __future__ import annotations

@@ -376,8 +376,8 @@ class Http2Connection(protocol.Protocol):
     def _note_use(self, standing: ConnectionPriority, is_user: bool) -> None:
         """Record activity on the connection, and raise its priority to `standing`.
 
-        Anonymous activity (`is_user` is False) raises the priority to ASKED at most. It does not extend a higher priority either,
-        which expires as if the connection were idle.
+        A priority expires after some time without activity. Anonymous activity (`is_user` is False) raises the priority to ASKED
+        at most, and does not delay the expiry of a higher priority.
         """
         if self._is_closing:
             return

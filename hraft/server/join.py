@@ -54,7 +54,8 @@ class ClusterJoin:
         self._node = node
         self._client = client
         self._is_learner = is_learner
-        #: When this node was first found to be the leader while its address in the configuration is outdated, or None.
+        #: A node that leads other voters while its address in the configuration is outdated waits, and then transfers leadership.
+        #: This is when the current wait began, or None. Each attempt to transfer leadership or to update the address resets it.
         self._led_from_seconds: float | None = None
         #: How long after `_led_from_seconds` the node transfers leadership, so that another leader can verify its address.
         self._hand_over_seconds = HAND_OVER_SECONDS

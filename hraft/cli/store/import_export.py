@@ -74,7 +74,7 @@ def import_keys(
     Without --model, each key set to null gets a warning, because a program cannot tell it from the string `null`.
 
     With --model, the command builds the settings twice: once directly from the file, and once from the keys that the import would
-    write, in the way that a mirror reads them. If a value differs between the two results, nothing is written, except that the
+    write, in the way that a mirror reads them. If a value differs between the two results, nothing is written. The few
     differences that the manual documents cause only a warning. A table whose entries would lose their types as separate keys,
     such as a `dict[str, Any]`, is stored as JSON in one key. An `OrderedDict` that would lose its order is stored in the same
     way. If an earlier import wrote separate keys for these entries, those keys are deleted. Stored entries that the file

@@ -86,8 +86,9 @@ class Lock(LockHandle):
     async def release(self) -> None:
         """Release the lock, if it is held. If the cluster does not respond in time, the client retries in the background.
 
-        Any thread or task can release the lock, with one exception. If the caller's own `acquire` has just failed because another
-        thread or task uses this object, `release` logs a warning and does not release the lock.
+        Any thread or task can release the lock, with one exception, which protects the holder from a `release` in another
+        caller's `finally` block. If the caller's own `acquire` has just failed because another thread or task uses this object,
+        `release` logs a warning and does not release the lock.
         """
         await self._contender.release()
 

@@ -338,8 +338,8 @@ class Caller:
         now = self.driver.seconds()
         until = deadline if scope.is_background else self.timeouts.abandon_time(now, deadline)
         wait = Wait(self.probes, url, now, silence_seconds, until, request, scope.is_background, hedge)
-        # The driver calls `patience` when the response is late, to ask how much longer to wait. If it is None, the driver may
-        # limit the connection handshake with a short timeout of its own.
+        # The driver calls `patience` when the response is late, to ask how much longer to wait. Without a `patience` callback,
+        # the driver may limit the connection handshake with a short timeout of its own.
         patience = wait.more_seconds if now + silence_seconds < until or scope.is_background else None
         if scope.is_background and request.is_streamed and self.probes.has_heard(url, now - _HEARD_SECONDS):
             # Give a background watch a long timeout if this node has responded recently. Failing over would gain nothing, because

@@ -71,7 +71,7 @@ def read_keys(
 
 
 def _warn_of_types(values: dict[bytes, NonString], warn: Warn) -> None:
-    """Warn about null values, and about false values in a table, which change their meaning when they are stored as strings.
+    """Warn about values that change their meaning when they are stored as strings: null, and false in a nested mapping.
 
     The strings "null" and "false" are truthy in Python. Numbers and lists need no warning, because their text keeps its meaning.
     """

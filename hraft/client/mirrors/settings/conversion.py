@@ -128,10 +128,10 @@ class Conversion:
         return keys | {key for key, lower in texts if f"{lower}/" in above or not places.isdisjoint(folders_of(lower))}
 
     def _take_if_better(self, other: Conversion) -> None:
-        """Adopt the result of `other` if validation or the model's declared fields depend on the types of the extra values.
+        """Choose between two conversions that differ in how they give extra values (pydantic's `extra="allow"`) to the model.
 
-        This conversion has passed the extra values (pydantic's `extra="allow"`) as strings. `other` has passed them with guessed
-        types and as nested dicts.
+        This conversion has given them as strings, and `other` has given them with guessed types and as nested dicts. Adopt the
+        result of `other` if validation or the model's declared fields depend on these types.
         """
         if other.wrong:
             # Do not adopt `other` if it has an error inside an extra value. Such an error is caused by the guessed type, and does

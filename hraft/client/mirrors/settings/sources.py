@@ -89,8 +89,9 @@ def ignores_arguments(model: Any) -> bool:
     """Return whether a `BaseSettings` drops what is passed to its constructor. False for other models, and if that is unknown."""
     if not is_settings(model):
         return False
-    # First pass the marker under a name that is not a field, so that no other source can override it. Then pass it under the
-    # field names, in case the application filters out all other arguments.
+    # Pass the value `_PROBE` to the constructor, and see whether it reaches the collected settings. First use a name that is not
+    # a field, so that no other settings source, such as the environment, can override the value. Then use the field names, in
+    # case the application filters out all other arguments.
     for names in ([_PROBE], [name for field in fields_of(model) for name in field.names]):
         document = _try_collecting(model, dict.fromkeys(names, _PROBE))
         if document is None or _PROBE in repr(document):
