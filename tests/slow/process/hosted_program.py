@@ -232,7 +232,7 @@ def asgi():
 
 
 def celery():
-    """Return an application whose worker gives itself tasks, which all run into their soft time limit."""
+    """Return an application whose worker gives itself tasks, which run into their soft time limit."""
     from celery import Celery, signals
     from celery.exceptions import SoftTimeLimitExceeded
 
@@ -242,7 +242,9 @@ def celery():
     @app.task(name="task", soft_time_limit=0.2, throws=(SoftTimeLimitExceeded, TimeLimit))
     def task(seed):
         try:
-            work(seed, passing=SoftTimeLimitExceeded)
+            # The task must also be able to end by itself. Celery signals the soft limit only once, and the exception is lost if
+            # the limit of `hold_with_limit` expires at the same time, because `TimeLimit` then replaces it.
+            work(seed, 500, passing=SoftTimeLimitExceeded)
         except SoftTimeLimitExceeded:
             signal.setitimer(signal.ITIMER_REAL, 0)
             note("soft limit")
