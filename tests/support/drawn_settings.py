@@ -23,6 +23,7 @@ from hypothesis import strategies as st
 from pydantic_settings import BaseSettings
 
 from hraft import InvalidSettings
+from hraft.client.mirrors.settings.models import alternatives, is_model, may_rename
 from tests.support.mirrored_store import WITH_MODEL, MirroredStore
 from tests.support.shown_values import parts, shown
 
@@ -194,6 +195,9 @@ def models(draw, library, depth, tag=None, is_root=False):
             name = (OUTER, attribute)
             if kind.promise is Promise.SAME_OR_REFUSED:  # There, a validator gets the type of JSON, which a warning names.
                 kind = kind._replace(promise=Promise.NAMED)
+            elif any(may_rename(each) for each in alternatives(kind.annotation) if is_model(each)):
+                # A documented limit: the keys of this nested model are not parsed by the types of its fields.
+                kind = kind._replace(promise=min(kind.promise, Promise.SAME_OR_REFUSED))
         else:
             kind = draw(kinds(library, depth))
             name = ALIASES.get(attribute, attribute) if has_aliases else attribute
@@ -328,7 +332,10 @@ def _import(store, model, name, text, imports):
         assert (2, before) == (outcome.exit_code, store.keys()), f"a refused import has written keys: {outcome}"
     elif WITH_MODEL[0] in options and not outcome.warnings:
         store.new_value(model)
-        assert not store.log, f"only the mirror warns: {store.log}"
+        # In a union without a tag, pydantic can choose a model that ignores a key, from the file as well as from the keys. The
+        # instances are then equal, so the import has no difference to report.
+        warnings = [line for line in store.log if "the model that pydantic has chosen has no such field" not in line]
+        assert not warnings, f"only the mirror warns: {warnings}"
     return outcome
 
 
