@@ -266,11 +266,12 @@ class EtcdService:
                 times = await self._leases.keep_alive(message.id)
             except errors.LeaseNotFound as error:
                 error.__traceback__ = None  # The traceback forms a reference cycle with the failed Deferred.
-                # Catch up with the leader before reporting that the lease has ended, because this node may still have the lease
-                # and its keys.
-                await node.confirm_read()
-                return LeaseResponse(self.header(), message.id)
-            return LeaseResponse(self.header(), message.id, times.ttl_seconds)
+            else:
+                return LeaseResponse(self.header(), message.id, times.ttl_seconds)
+            # Catch up with the leader before reporting that the lease has ended, because this node may still have the lease and
+            # its keys. Wait outside the `except` block: there, Python 3.10 would restore the traceback if the wait fails.
+            await node.confirm_read()
+            return LeaseResponse(self.header(), message.id)
 
         return Call(ask, (LeaseAccess(message.id),))
 
