@@ -323,7 +323,7 @@ def from_store(model, name, text, imports):
         return store.new_value(model), outcome.messages
 
 
-def _import(store, model, name, text, imports):
+def _import(store, model, name, text, imports, promise=Promise.SAME):
     """Return the outcome of the last import."""
     for options in imports:
         before = store.keys()
@@ -334,7 +334,7 @@ def _import(store, model, name, text, imports):
         store.new_value(model)
         # In a union without a tag, pydantic can choose a model that ignores a key, from the file as well as from the keys. The
         # instances are then equal, so the import has no difference to report.
-        warnings = [line for line in store.log if "the model that pydantic has chosen has no such field" not in line]
+        warnings = [line for line in store.log if promise is not Promise.NAMED or "pydantic has chosen has no such" not in line]
         assert not warnings, f"only the mirror warns: {warnings}"
     return outcome
 
@@ -410,7 +410,7 @@ def judge(model, name, text, promise, environment, imports, seed):
     with mock.patch.dict("os.environ", environment, clear=True), MirroredStore() as store:
         if (expected := from_file(model, name, text)) is None:
             return "the library refuses it"
-        outcome = _import(store, model, name, text, imports)
+        outcome = _import(store, model, name, text, imports, promise)
         if outcome.exit_code:
             _check_refusal(model, name, text, promise, outcome, expected)
             return "the import refuses it"

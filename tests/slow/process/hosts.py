@@ -168,7 +168,8 @@ def judge(cluster: ProcessCluster, host: str, *, has_proxy: bool, steps_count: i
 #: A signal handler can interrupt the constructor of the standard library's SocketIO. Newer Pythons report that its finalizer
 #: then fails, which hraft cannot prevent.
 _HALF_BUILT_SOCKET_FILE = re.compile(
-    r"Exception ignored [^\n]*<socket\.SocketIO .*?AttributeError: 'SocketIO' object has no attribute '_sock'\n", re.DOTALL
+    r"Exception ignored .*<socket\.SocketIO .*\n(?:(?:Traceback| ).*\n)*"
+    r"AttributeError: 'SocketIO' object has no attribute '_sock'\n"
 )
 
 
