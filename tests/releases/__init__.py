@@ -4,6 +4,7 @@ To add a release, enter its commit into RELEASES, and run `python -m tests.relea
 directories, a backup, the users, and expected.json with what is stored. The code of a release comes from the history of git.
 From 0.2.0 on, the folder also has the output of `hraft export` in each format, for keys that all formats accept.
 The data of 0.6.0 also has the directory of a node that shut down because of split brain, with its `superseded.json`.
+The data of 0.7.0 also has three directories with `restored.json`: an unused restore, a used one, and one that was superseded.
 
 The tests in `tests/slow/upgrades` use all of them.
 """
@@ -43,6 +44,7 @@ RELEASES = {
     "0.4.0": Release("1968a8578c9a", 2),
     "0.5.0": Release("0848d135650c", 2),
     "0.6.0": Release("c3aab49607ff", 2),
+    "0.7.0": Release("10bf6a2b0b02", 2),
 }
 
 

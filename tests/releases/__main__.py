@@ -53,6 +53,8 @@ class Writer:
             self._write_level_2(expected)
         if release_name == "0.6.0":
             self._write_superseded(expected)
+        if release_name == "0.7.0":
+            self._write_restored(expected)
         (self._folder / "expected.json").write_text(json.dumps(expected, indent=1))
 
     def _write_node(self, expected: dict[str, Any]) -> None:
@@ -221,6 +223,21 @@ class Writer:
         assert 78 == superseded.start().wait_for_exit()
         assert (superseded.directory / "superseded.json").exists()
         self._keep(superseded, "superseded")
+
+    def _write_restored(self, expected: dict[str, Any]) -> None:
+        """Restore one backup on two nodes, and write to only one of them. The unused node shuts down when it meets the other."""
+        unused = self._restore("f")
+        used = self._restore("g")
+        self._ask(used, "PUT", "/v1/kv/used", "written after the restore")
+        for name, node in ("unused", unused), ("used", used):
+            expected[name] = contents(node, self._token)
+            node.terminate()
+            self._keep(node, name)
+            node.join = [unused, used]
+        used.start().wait_until_started()
+        assert 78 == unused.start().wait_for_exit()
+        assert (unused.directory / "superseded.json").exists()
+        self._keep(unused, "superseded")
 
     def _restore(self, name: str) -> Node:
         """Restore the backup for a new node, and start that node."""

@@ -150,3 +150,29 @@ def test_a_superseded_directory_starts_with_all_its_data_without_join(superseded
     node.start().wait_until_started()
     assert stored == known(stored, contents(node, expected["token"]))
     assert not (node.directory / "superseded.json").exists()
+
+
+@pytest.mark.scenario("O15")
+@pytest.mark.parametrize("name", ["unused", "used"])
+def test_a_restored_directory_starts_with_all_its_data_and_knows_whether_it_is_used(cluster: ProcessCluster, name: str) -> None:
+    folder = unpack_data("0.7.0", cluster.folder / "data")
+    expected = json.loads((folder / "expected.json").read_text("utf-8"))
+    node = cluster.node("--id", "f" if name == "unused" else "g", "--auth", f"file:{folder / 'users'}", *PATIENT)
+    node.directory = folder / name
+    assert (node.directory / "restored.json").exists()
+    node.start().wait_until_started()
+    assert expected[name] == known(expected[name], contents(node, expected["token"]))
+    claim = ask(node, expected["token"], "GET", "/v1/discovery")[1]["claim"]
+    assert (True, name == "used") == (claim["is_restored"], claim["is_used"])
+
+
+@pytest.mark.scenario("O15")
+def test_a_directory_that_is_finally_superseded_does_not_start_but_can_be_recovered(cluster: ProcessCluster) -> None:
+    folder = unpack_data("0.7.0", cluster.folder / "data")
+    stored = json.loads((folder / "expected.json").read_text("utf-8"))["unused"]["kvs"]
+    node = cluster.node("--id", "f", "--auth", f"file:{folder / 'users'}", *PATIENT)
+    node.directory = folder / "superseded"
+    assert 78 == node.start().wait_for_exit()
+    run("recover", str(node.directory), str(folder / "recovered"))
+    lines = run("log", "replay", "--json", str(folder / "recovered")).rstrip("\n").split("\n")
+    assert stored == known(stored, list(map(json.loads, lines)))
