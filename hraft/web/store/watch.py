@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, cast
 
 from klein import Klein
@@ -89,6 +90,22 @@ def _quality(parameters: bytes) -> float:
     return float(found[1]) if found else 1.0
 
 
+def _start_revision(watch: WatchRequest, store: KeyValueStore) -> int | None:
+    """Return the revision after which a watch starts, or None if the watch gets only new changes.
+
+    A program may read a key, and then watch the key from its `mod_revision`, which can be older than the history. If the key
+    still has that `mod_revision`, the key has not changed since, so the watch misses nothing by starting at the current revision.
+
+    A lower `mod_revision` proves nothing: after a restore, the client may have seen a later value that the backup lacks.
+    """
+    if watch.since is None or watch.since >= store.oldest_revision or watch.filter.end is not None:
+        return watch.since
+    record = store.get(watch.filter.start)
+    if record is not None and record.mod_revision == watch.since:
+        return store.revision
+    return watch.since
+
+
 class WatchApi:
     """Streams changes to watchers. `hub` has all watchers of this node."""
 
@@ -124,11 +141,12 @@ class WatchApi:
                 # Catch up with the leader first. This node may lag behind, so it cannot determine by itself what the latest
                 # revision is, or whether the revision `since` exists.
                 await node.confirm_read()
-            self.hub.check(watch.since)
-            return Response(200, event_stream_headers(watch.filter.form.value), stream=begin)
+            since = _start_revision(watch, self._store())
+            self.hub.check(since)
+            return Response(200, event_stream_headers(watch.filter.form.value), stream=partial(begin, since))
 
-        def begin(response: StreamedResponse) -> None:
-            EventStream[Watcher](response, self.hub, lambda stream: self.hub.add(watch.filter, watch.since, stream))
+        def begin(since: int | None, response: StreamedResponse) -> None:
+            EventStream[Watcher](response, self.hub, lambda stream: self.hub.add(watch.filter, since, stream))
 
         return Call(ask, (Keys(watch.filter.start, watch.filter.end),))
 

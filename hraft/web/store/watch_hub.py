@@ -63,7 +63,7 @@ _log = Logger()
 def compacted(position: int, oldest_revision: int) -> Problem:
     """Return the error for a watch whose next changes were removed from the history. The client must read the keys again."""
     kept = f"the history starts after revision {oldest_revision}, so changes since {position} are no longer available"
-    detail = f"{kept}: read the keys again, and watch from the revision of that response"
+    detail = f"{kept}: read the keys again, and watch from the revision of that response, not from the mod_revision of a key"
     return Problem(410, "compacted", detail, oldest_revision=oldest_revision)
 
 

@@ -183,6 +183,21 @@ class BeginningTests(WatchTestCase):
         self.node.change(*(put("a", str(number)) for number in range(5)))
         self.assertEqual(3, self.refused("/v1/watch?since=2", 410, "compacted")["oldest_revision"])
 
+    def test_a_key_that_is_older_than_the_history_is_watched_from_its_mod_revision(self) -> None:
+        self.node.state_machine = KeyValueStore(StoreLimits(history_events_count=2))
+        self.node.change(put("old"), *(put("a", str(number)) for number in range(5)))
+        client = self.watch("?key=old&since=1")
+        self.node.change(put("old", "new"))
+        start, change = messages(self.received(client))
+        self.assertEqual((6, 7, "new"), (start["revision"], change["revision"], change["events"][0]["value"]))
+
+    def test_any_other_compacted_revision_of_an_old_key_is_refused(self) -> None:
+        """After a restore, a later revision can be one at which the client saw a value that the backup lacks."""
+        self.node.state_machine = KeyValueStore(StoreLimits(history_events_count=2))
+        self.node.change(put("gone"), put("old"), delete("gone"), *(put("a", str(number)) for number in range(5)))
+        for query in ("key=old&since=1", "key=old&since=3", "prefix=old&since=2", "key=gone&since=1", "key=gone&since=3"):
+            self.refused(f"/v1/watch?{query}", 410, "compacted")
+
     def test_a_watch_fails_if_the_leader_is_unreachable(self) -> None:
         """As a linearizable read would."""
         client = self.served.connect()
