@@ -128,6 +128,8 @@ class Synchronizer:
         #: One token for each background task that has begun to run `_keep_following`. Only the first task follows the changes.
         #: The others exit at once. The list is cleared before a restart.
         self.task_tokens: list[object] = []
+        #: Whether a background task has been cancelled. The store may have been replaced before the next task began.
+        self._was_cancelled = False
         #: Set when the first attempt to load the keys has ended: they came from a node or the cache file, the cluster refused the
         #: request or sent a bad response, or the mirror was closed.
         self.attempted = self._driver.latch()
@@ -450,7 +452,7 @@ class Synchronizer:
     @property
     def _survived_errors(self) -> tuple[type[BaseException], ...]:
         # These are the exceptions that a background task logs and survives. In a background thread they include SystemExit, which
-        # can only come from application code there, such as a validator or a logging handler. In an event loop, SystemExit may
+        # can only come from application code there, such as a logging handler. In an event loop, SystemExit may
         # come from a signal handler, so it must propagate.
         return (Exception, SystemExit) if self._driver.is_blocking else (Exception,)
 
@@ -468,6 +470,7 @@ class Synchronizer:
             raise
         except BaseException:
             if self.scope.reason is None:
+                self._was_cancelled = True
                 self.task_tokens.clear()
                 self.start(_RESTART_SECONDS)
             raise
@@ -489,7 +492,8 @@ class Synchronizer:
             await self.scope.pause(MIRROR_REFUSED_SECONDS)
 
     async def _follow(self, must_read: bool) -> None:
-        read_at, failures_count = self._driver.seconds(), self.caller.failed_attempts_count
+        read_at = -inf if self._was_cancelled else self._driver.seconds()
+        failures_count = self.caller.failed_attempts_count
         while self.scope.reason is None:
             try:
                 if must_read:
@@ -520,9 +524,9 @@ class Synchronizer:
     async def _watch_changes(self, read_at: float, failures_count: int) -> None:
         """Open a watch, and apply its changes until it ends.
 
-        `read_at` is when the background task last read the keys, or when it began if it has not read them. `failures_count` is
-        the client's number of failed attempts at that time. They decide whether the copy must be compared with the store when the
-        watch first connects.
+        `read_at` is when the background task last read the keys, or when it began if it has not read them. For a task that
+        replaces a cancelled task, it is minus infinity. `failures_count` is the client's number of failed attempts at that time.
+        They decide whether the copy must be compared with the store when the watch first connects.
         """
 
         async def compare() -> None:
@@ -578,8 +582,10 @@ class Synchronizer:
             if self.cache is not None and self.has_read:
                 self.cache.note_present(position, reading.began_at)
         # Set this latch before anything is logged. A logging handler may read the mirror, and that read would wait for the latch
-        # in the very thread that has to set it.
-        self.attempted.set()
+        # in the very thread that has to set it. If the cache file has only replaced inherited keys, no node has been asked yet,
+        # so the application's first read must keep waiting for a node.
+        if self.has_read or is_first:
+            self.attempted.set()
         if abandoned is not None:
             abandoned.close()
         if is_other_cluster:

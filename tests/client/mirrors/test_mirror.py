@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 from hraft import limits
 from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import InvalidSettings, LoginNeeded, Unavailable
-from hraft.client.mirrors.synchronizer import MIRROR_REFUSED_SECONDS
+from hraft.client.mirrors.synchronizer import MIRROR_REFUSED_SECONDS, Synchronizer
 from hraft.client.results import Change
 from hraft.kv.commands import Delete, DeleteRange, Set, SetMany, Transaction
 from hraft.limits import StoreLimits
@@ -255,6 +255,20 @@ class MirrorTests(MirrorCase):
                 mirror = self.begun()
                 self.cluster.advance(8, step=0.05)
             self.assertEqual({"b": "new"}, texts(mirror))
+
+    def test_a_store_that_is_put_back_while_the_task_is_cancelled(self) -> None:
+        # As under asyncio, the task must not survive a cancellation. Twisted's CancelledError is an ordinary Exception.
+        self.patch(Synchronizer, "_survived_errors", ())
+        earlier = self.cluster.store.restored(self.cluster.store.snapshot())
+        self.cluster.apply(Set(b"flags/a", b"lost"))
+        mirror = self.begun()
+        self.cluster.advance(1)
+        for task in list(self.client._caller.driver._tasks):
+            task.cancel()
+        self.cluster.store = earlier
+        self.cluster.apply(Set(b"flags/b", b"new"))
+        self.cluster.advance(8, step=0.05)
+        self.assertEqual({"b": "new"}, texts(mirror))
 
     def test_another_node(self) -> None:
         """If the store is the same, `on_change` still gets each revision."""

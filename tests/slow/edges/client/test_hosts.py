@@ -89,6 +89,27 @@ uwsgi.worker_id = lambda: 1
 uwsgi.post_fork_hook()
 assert "2" == mirror["size"].text == changes.get(timeout=60).events[0].record.text
 """
+OUTDATED_CACHE = """
+mirrors._POLL_INTERVAL_SECONDS = 1000
+mirrors._OLD_CONTENT_SECONDS = 60
+mirror = client.mirror("web/", cache="web.cache")
+assert "1" == mirror["size"].text
+client.put("web/size", "2")
+client.mirror("web/", cache="web.cache").sync()  # As the last worker would, before uWSGI stops that worker.
+client.put("web/size", "3")
+if child := ctypes.PyDLL(None).fork():
+    sys.exit(os.waitpid(child, 0)[1] != 0)
+
+from hraft.client.mirrors.synchronizer import Synchronizer
+
+# A quick node could hide the fault, so also record whether reads still wait at the moment when the node is asked.
+is_waiting, read = queue.SimpleQueue(), Synchronizer._read
+Synchronizer._read = lambda self, *given, **named: is_waiting.put(not self.attempted.is_set()) or read(self, *given, **named)
+uwsgi.worker_id = lambda: 1
+uwsgi.post_fork_hook()
+assert "3" == mirror["size"].text
+assert is_waiting.get(timeout=60)
+"""
 WITHOUT_NODES = """
 mirrors._POLL_TIMEOUT_SECONDS = 0.01
 client.mirror("web/", cache="web.cache").sync()
@@ -148,8 +169,8 @@ def run_program(program, folder, *arguments):
 @needs_posix
 @pytest.mark.parametrize(
     "program",
-    [FORKED_WORKERS, WITHOUT_THREADS, NEWER_CACHE, WITHOUT_NODES],
-    ids=["forks", "no threads", "newer cache", "no nodes"],
+    [FORKED_WORKERS, WITHOUT_THREADS, NEWER_CACHE, OUTDATED_CACHE, WITHOUT_NODES],
+    ids=["forks", "no threads", "newer cache", "outdated cache", "no nodes"],
 )
 def test_a_mirror_under_uwsgi(node, tmp_path, program):
     ended = run_program(UWSGI + program, tmp_path, node.url)
