@@ -228,7 +228,12 @@ class ModelCheck:
             self._report("InvalidSettings", f"{error}{origin(error.keys)}{f'; {changed}' if changed else ''}", keys=error.keys)
         unknown = {key: nearest for key, nearest in findings.unknown.items() if key not in temporary}
         for key, nearest in unknown.items():
-            suggestion = "" if nearest is None else f"; did you mean {nearest!r}?"
+            if nearest is not None:
+                suggestion = f"; did you mean {nearest!r}?"
+            elif key in stored:
+                suggestion = ""  # `origin` names the way out.
+            else:
+                suggestion = "; remove it from the file"
             self._report(
                 "UnknownKey", f"{key!r}: the model has no such field{origin([key])}{suggestion}", keys=[key], nearest=nearest
             )

@@ -17,6 +17,7 @@ from hraft.cli.store.key_files.env import read_env
 from hraft.cli.store.key_files.formats import text_of_file
 from hraft.cli.store.key_files.nested import NonString
 from hraft.client.mirrors.settings import SettingsReader
+from hraft.client.mirrors.settings.exits import without_exit
 from hraft.client.mirrors.settings.models import MISSING, alternatives, fields_of, is_model, is_settings, pydantic_config
 from hraft.client.mirrors.settings.paths import Path, value_at
 from hraft.client.mirrors.settings.sources import (
@@ -104,7 +105,7 @@ class _Settings:
         for _, source in self._sources[ranks[0] + 1 : ranks[-1]]:
             with suppress(Exception):
                 name = "the environment" if source in self._of_environment else type(source).__name__
-                yield name, self.placed(self._with_usual_names(source()))
+                yield name, self.placed(self._with_usual_names(without_exit(source)))
 
     def placed(self, document: dict[str, Any]) -> dict[str, Any]:
         """Nest `document` under `self.path`, so that its paths start at the top-level model."""

@@ -273,3 +273,13 @@ def test_a_key_is_reported_if_pydantic_chooses_another_model_of_a_union():
     disk, s3 = create_model("Disk", size=(int, 1)), create_model("S3", bucket=(str, ""))
     value, warnings = read(create_model("M", at=(disk | s3, ...)), {"at/size": "large"})
     assert (s3(), True) == (value.at, warnings[0].startswith("passes 'web/at/size' to a union"))
+
+
+@pytest.mark.parametrize(("text", "warnings_count"), [("false", 1), ("8080", 1), ("blue", 0)])
+def test_an_untyped_entry_that_looks_like_another_type_is_reported(text, warnings_count):
+    class Untyped(BaseModel):
+        options: dict[str, Any] = {}
+
+    value, warnings = read(Untyped, {"options/stream": text})
+    assert {"stream": text} == value.options
+    assert [True] * warnings_count == ["'web/options/stream'" in each and "as JSON" in each for each in warnings]

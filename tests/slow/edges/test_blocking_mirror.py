@@ -84,23 +84,22 @@ def test_a_wrong_value_at_the_start(client):
         assert Settings(1) == settings.value == block.value
 
 
-def test_a_validator_that_exits_does_not_end_the_thread(client, monkeypatch):
+def test_a_validator_that_exits_only_rejects_the_value(client):
     @dataclass
     class Exiting:
         number: int = 0
 
         def __post_init__(self):
-            seen.put(self.number)
             if self.number == 1:
                 sys.exit("wrong number")
 
-    monkeypatch.setattr("hraft.client.mirrors.synchronizer.MIRROR_REFUSED_SECONDS", 0.01)
-    seen = SimpleQueue()
-    with client.mirror("exits/", model=Exiting):
-        for number in (1, 2):
-            client.put("exits/number", str(number))
-            while number != seen.get(timeout=20):
-                pass
+    with client.mirror("exits/", model=Exiting) as settings:
+        client.put("exits/number", "1")
+        settings.sync()
+        assert (0, ("exits/number",)) == (settings.value.number, settings.error.keys)
+        client.put("exits/number", "2")
+        settings.sync()
+        assert (2, None) == (settings.value.number, settings.error)
 
 
 def test_started_without_nodes(node, monkeypatch):

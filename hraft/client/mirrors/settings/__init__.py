@@ -19,6 +19,7 @@ The modules are:
 - `documents` assembles the values into a document.
 - `undeclared_entries` adds the keys that match no declared field.
 - `conversion` passes the document to the model.
+- `exits` turns a `sys.exit` of the model into a validation error.
 - `validation_errors` explains validation errors.
 - `sources` queries the sources of a pydantic `BaseSettings`, such as the environment.
 - `paths` finds values in documents and instances.

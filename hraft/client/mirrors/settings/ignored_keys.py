@@ -26,7 +26,7 @@ _LISTED_COUNT = 100
 _COMPARED_COUNT = 200
 _NOT_IN_MEMBER = (
     "passes {} to a union, but the model that pydantic has chosen has no such field; "
-    "the other keys of that union may be read by the wrong types until this key is deleted or corrected"
+    "unless this key is meant to choose that model, delete or correct it, because other keys may be read by the wrong types"
 )
 
 

@@ -18,6 +18,8 @@ from typing import Annotated, Any, Final, NamedTuple, TypedDict, TypeVar, Union,
 
 import msgspec
 
+from hraft.client.mirrors.settings.exits import without_exit
+
 #: The sentinel for an absent value or an absent default.
 MISSING: Any = object()
 _MODELS_COUNT = 1024
@@ -381,7 +383,14 @@ def _has_foreign_constraint(annotation: Any) -> bool:
 
 
 def convert(annotation: Any, document: object) -> Any:
-    """Convert a document to the type `annotation`. Exceptions from msgspec, pydantic and application code propagate."""
+    """Convert a document to the type `annotation`.
+
+    Exceptions from msgspec, pydantic and application code propagate, but a `sys.exit` of the model becomes a ValueError.
+    """
+    return without_exit(lambda: _converted(annotation, document))
+
+
+def _converted(annotation: Any, document: object) -> Any:
     if is_pydantic(annotation):
         return _validated(annotation, document)
     value = msgspec.convert(_with_instances(document), annotation, strict=False, str_keys=True, dec_hook=_construct)

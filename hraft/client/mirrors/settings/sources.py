@@ -16,6 +16,7 @@ from threading import get_ident
 from types import SimpleNamespace
 from typing import Any
 
+from hraft.client.mirrors.settings.exits import without_exit
 from hraft.client.mirrors.settings.models import fields_of, is_settings
 
 #: A marker that no application uses. It is passed in as a name and as a value, to see which source returns it.
@@ -76,7 +77,7 @@ def _try_collecting(model: Any, arguments: Mapping[str, object]) -> dict[str, An
         # reported, when the real instance is created.
         for _ in range(2):
             try:
-                instance.__init__(**arguments)
+                without_exit(lambda: instance.__init__(**arguments))
             except _Collected as end:
                 return dict(end.args[0])
             except Exception:
@@ -163,7 +164,7 @@ def _tried_role(source: Any) -> Role:
     if hasattr(source, "secrets_dir"):
         return Role.DEPLOYMENT
     with suppress(Exception):
-        if _PROBE in repr(source()):
+        if _PROBE in repr(without_exit(source)):
             return Role.ARGUMENTS
     return Role.OTHER
 
@@ -203,6 +204,6 @@ def read_variables(source: Any, variables: Mapping[str, str]) -> dict[str, Any]:
     """
     own, source.env_vars = source.env_vars, parsed_variables(source, variables)
     try:
-        return dict(source())
+        return dict(without_exit(source))
     finally:
         source.env_vars = own
