@@ -1,6 +1,10 @@
 """Starts, signals and terminates the user's COMMAND that `hraft lock`, `hraft once` and `hraft watch` run.
 
 On Linux, signals also reach all descendants of the command. On other systems, they reach only the command's own process.
+
+This process may not signal a descendant that runs as another user, as a job under sudo does. Such a descendant is called
+*protected* here. Its parent may be able to pass SIGTERM on, but no process can pass SIGKILL on. Protected processes are only
+found if /proc shows them, which the mount option `hidepid` prevents.
 """
 
 from __future__ import annotations
@@ -12,13 +16,14 @@ import shutil
 import signal
 import subprocess
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from threading import Thread
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import click
 
+from hraft.cli.printing import print_error
 from hraft.operating_system import IS_LINUX, IS_POSIX
 
 #: How long a process has to exit after SIGTERM before it gets SIGKILL. The expiry or loss of a lock can shorten this time.
@@ -26,6 +31,8 @@ GRACE_SECONDS = 5.0
 #: The Linux prctl(2) option that makes orphaned descendants children of this process instead of init.
 _PR_SET_CHILD_SUBREAPER = 36
 _HEAD_BYTES = 256
+#: The number of protected processes that a message names.
+_NAMED_COUNT = 5
 
 T = TypeVar("T")
 
@@ -108,19 +115,64 @@ def start_reaper(report: Callable[[int, int], None]) -> Thread:
     return reaper
 
 
-def signal_all(number: signal.Signals, command_pid: int | None) -> None:
-    """Send a signal to all descendants of this process.
+def signal_all(number: signal.Signals, command_pid: int | None, spared_pids: Collection[int] = ()) -> None:
+    """Send a signal to all descendants of this process, except for the protected ones and `spared_pids`.
 
     Without /proc, the descendants cannot be listed, so only `command_pid` gets the signal. Pass None if the command has exited.
     """
     for pid in _descendants() or ([] if command_pid is None else [command_pid]):
-        # A process of another user (sudo) cannot be signalled.
-        with suppress(ProcessLookupError, PermissionError):
-            os.kill(pid, number)
+        if pid not in spared_pids:
+            send_signal(pid, number)
+
+
+def send_signal(pid: int, number: signal.Signals) -> None:
+    """Send a signal to a process, unless the process has exited or is protected."""
+    with suppress(ProcessLookupError, PermissionError):
+        os.kill(pid, number)
+
+
+class ProtectedProcess(NamedTuple):
+    """A running descendant that this process may not signal."""
+
+    pid: int
+    parent_pid: int
+    name: str
+
+
+def protected_processes() -> list[ProtectedProcess]:
+    """Return the running descendants that this process may not signal."""
+    found = []
+    for pid in _descendants():
+        try:
+            os.kill(pid, 0)
+        except ProcessLookupError:
+            continue
+        except PermissionError:
+            with suppress(OSError):
+                name, state, parent_pid = _read_status(pid)
+                if state != "Z":
+                    found.append(ProtectedProcess(pid, parent_pid, name))
+    return found
+
+
+def parents_of_protected() -> set[int]:
+    """Return the descendants, such as sudo, that have a protected child."""
+    return {process.parent_pid for process in protected_processes()} - {os.getpid()}
+
+
+def describe_protected(protected: list[ProtectedProcess]) -> str:
+    """Return a message that names the processes that could not be stopped."""
+    names = ", ".join(f"{process.pid} ({process.name})" for process in protected[:_NAMED_COUNT])
+    if len(protected) > _NAMED_COUNT:
+        names += f" and {len(protected) - _NAMED_COUNT} more"
+    return f"cannot stop these processes of another user, which are still running: {names}; stop them with `sudo kill`"
 
 
 def end_all(process: subprocess.Popen[bytes]) -> None:
-    """Send SIGTERM to a running command and its descendants, and SIGKILL to those that remain after the grace period."""
+    """Send SIGTERM to a running command and its descendants, and SIGKILL to those that remain after the grace period.
+
+    Protected processes that remain are reported on stderr.
+    """
     if not IS_LINUX:
         process.terminate()
         with suppress(subprocess.TimeoutExpired):
@@ -134,6 +186,8 @@ def end_all(process: subprocess.Popen[bytes]) -> None:
         for number in numbers:
             signal_all(number, process.pid if reaper.is_alive() else None)
         reaper.join(GRACE_SECONDS)
+    if protected := protected_processes():
+        print_error(f"hraft: {describe_protected(protected)}")
 
 
 def _descendants() -> list[int]:
@@ -141,12 +195,19 @@ def _descendants() -> list[int]:
     children: defaultdict[int, list[int]] = defaultdict(list)
     for name in os.listdir("/proc") if os.path.exists("/proc/self/stat") else ():
         if name.isdecimal():
-            with suppress(OSError), open(f"/proc/{name}/stat", "rb") as file:
-                # The parent's pid is the second field after the last ")". The program name before it is in parentheses, and may
-                # itself contain parentheses.
-                parent = file.read().rpartition(b")")[2].split()[1]
-                children[int(parent)].append(int(name))
+            with suppress(OSError):
+                _, _, parent_pid = _read_status(int(name))
+                children[parent_pid].append(int(name))
     found = [os.getpid()]
     for pid in found:
         found += children[pid]
     return found[1:]
+
+
+def _read_status(pid: int) -> tuple[str, str, int]:
+    """Return the program name of a process, the letter of its state, and the pid of its parent. Raises OSError."""
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        # The program name is in parentheses, and may itself contain parentheses.
+        head, _, tail = file.read().decode("utf-8", "replace").rpartition(")")
+    state, parent_pid = tail.split()[:2]
+    return head.partition("(")[2], state, int(parent_pid)

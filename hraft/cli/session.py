@@ -195,6 +195,10 @@ class Session:
             print_error(f"hraft: {printable(reason)}; {trying}")
         return None
 
+    def warn(self, text: str) -> None:
+        """Print a warning to stderr. With --json, the warning is a JSON object."""
+        print_error(json.dumps({"warning": text}) if self.printing.is_json else f"hraft: warning: {text}")
+
     def hang_up(self) -> NoReturn:
         """Exit as after SIGPIPE, because the reader of stdout has closed the pipe."""
         discard(sys.stdout)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from threading import Thread, get_ident
 from typing import Any
@@ -35,6 +35,8 @@ _LOOK_SECONDS = 0.05
 #: If the lease cannot be renewed, the command gets SIGTERM when `_TERMINATE_PART` of the lease's TTL is left, and SIGKILL when
 #: `_KILL_PART` is left.
 _TERMINATE_PART, _KILL_PART = 1 / 5, 1 / 10
+#: How long the parent of a protected process, such as sudo, has to pass SIGTERM on before the parent gets SIGKILL.
+_RELAY_SECONDS = 0.5
 #: Python ignores these signals from startup. They are reset to their default action for the child process, which would otherwise
 #: ignore them too.
 _IGNORED_BY_PYTHON = tuple(getattr(signal, name) for name in ("SIGPIPE", "SIGXFSZ") if hasattr(signal, name))
@@ -48,6 +50,9 @@ class Child:
     A timer watches the remaining time of the lease. If the lease is not renewed, the command gets SIGTERM and later SIGKILL. On
     Linux, all its descendants are terminated with it; on other systems, only the command itself is.
 
+    A protected process (see `hraft.cli.processes`) can only be reached through its parent. So that parent always gets SIGTERM
+    first, and a moment to pass it on. A protected process that still runs afterwards is reported, and waited for.
+
     The command inherits stdin, stdout and stderr. It also inherits ignored signals, so `nohup` applies to it.
     """
 
@@ -58,10 +63,12 @@ class Child:
         environment: Mapping[str, str],
         ttl_seconds: float,
         remaining_seconds: Callable[[], float],
+        warn: Callable[[str], None] = print_error,
     ) -> None:
         """Start the command. Raises OSError if it cannot be executed.
 
         `ttl_seconds` is the full lifetime of the lease, and `remaining_seconds()` returns how much longer it is certainly valid.
+        `warn` is called with a message about processes that cannot be stopped.
         """
         #: Whether the command was terminated because the lock was lost, or its lease was about to expire.
         self.is_lost = False
@@ -70,6 +77,10 @@ class Child:
         self._remaining_seconds = remaining_seconds
         self._code: int | None = None
         self._kill_at_seconds: float | None = None
+        #: The time until which the parents of protected processes get no SIGKILL.
+        self._relay_until_seconds = 0.0
+        self._warn = warn
+        self._is_protected_reported = self._is_loss_reported = False
         self._timer: IDelayedCall | None = None
         self._waiting: list[Deferred[int]] = []
         processes.adopt_orphans()
@@ -109,13 +120,26 @@ class Child:
             self._kill_at_seconds = self._reactor.seconds() + processes.GRACE_SECONDS
             self._signal_all(signal.SIGTERM)
             self._signal_all(signal.SIGCONT)  # A suspended process handles SIGTERM only after it is resumed.
+            self._begin_relay()
             self._look()
 
     def lose(self) -> None:
         """Kill the command and, on Linux, its descendants immediately, because another client may already hold the lock."""
         self.is_lost = True
+        if self._kill_at_seconds is None:
+            for pid in processes.parents_of_protected():
+                processes.send_signal(pid, signal.SIGTERM)
+                processes.send_signal(pid, signal.SIGCONT)
+            self._begin_relay()
         self._kill_at_seconds = self._reactor.seconds()
         self._look()
+
+    def _begin_relay(self) -> None:
+        """Give the parents of protected processes time to pass SIGTERM on, but not beyond the end of a valid lease."""
+        relay_seconds = _RELAY_SECONDS
+        if (remaining_seconds := self._remaining_seconds()) > 0:
+            relay_seconds = min(relay_seconds, remaining_seconds / 2)
+        self._relay_until_seconds = self._reactor.seconds() + relay_seconds
 
     # --- the lease -------------------------------------------------------------------------------
 
@@ -133,7 +157,7 @@ class Child:
         assert self._kill_at_seconds is not None
         is_expiring = self._remaining_seconds() <= self._ttl_seconds * _KILL_PART
         if is_expiring or self._reactor.seconds() >= self._kill_at_seconds:
-            self._signal_all(signal.SIGKILL)
+            self._kill_all(self.is_lost or is_expiring)
         # The reaper thread runs until no child process is left, so it shows whether any remain. Listing the descendants in /proc
         # is not reliable for this: the list can miss a process whose parent exits during the scan.
         if self._code is None or self._reaper.is_alive():
@@ -151,8 +175,22 @@ class Child:
 
     # --- processes -------------------------------------------------------------------------------
 
-    def _signal_all(self, number: signal.Signals) -> None:
-        processes.signal_all(number, self._pid if self._code is None else None)
+    def _signal_all(self, number: signal.Signals, spared_pids: Collection[int] = ()) -> None:
+        processes.signal_all(number, self._pid if self._code is None else None, spared_pids)
+
+    def _kill_all(self, is_lost: bool) -> None:
+        """Send SIGKILL, and report the processes that remain: once while the lock is held, and once when it is lost."""
+        if self._reactor.seconds() < self._relay_until_seconds:
+            self._signal_all(signal.SIGKILL, processes.parents_of_protected())
+            return
+        self._signal_all(signal.SIGKILL)
+        is_reported = self._is_loss_reported if is_lost else self._is_protected_reported
+        if is_reported or not (protected := processes.protected_processes()):
+            return
+        self._is_protected_reported = True
+        self._is_loss_reported = is_lost
+        state = "lost the lock, and" if is_lost else "keeping the lock, because hraft"
+        self._warn(f"{state} {processes.describe_protected(protected)}")
 
     def _reaped(self, pid: int, status: int) -> None:
         """Pass a status change of the command to the reactor thread.
@@ -319,6 +357,10 @@ def lock(
     for example with --break, or if Ctrl-Z has suspended hraft for more than --ttl, the command is killed at once. Child processes
     are only stopped on Linux. They are left running if the command ends by itself while the lock is held.
 
+    hraft may not signal a process of another user, such as a job under `sudo`. So `sudo` always gets SIGTERM first, and passes it
+    on to the job. If the job or one of its child processes continues, hraft prints a warning at once, and waits for it to end.
+    hraft cannot stop work that is not a child process, such as work behind `ssh`, `docker run` or `systemctl start`.
+
     A script without `#!` is run by `/bin/sh`. If the command cannot be run, for example because it is not executable, `hraft`
     exits with code 2 before it takes the lock.
     """
@@ -335,7 +377,7 @@ def lock(
         return
     from hraft.cli.reactor import run_in_reactor
 
-    runner = CommandRunner(command) if command else None
+    runner = CommandRunner(command, session.warn) if command else None
 
     async def body(client: Client) -> int:
         if runner is not None:
@@ -363,13 +405,14 @@ def lock(
 class CommandRunner:
     """Runs a user's command while a lock is held. The constructor raises UsageError if the command cannot be run."""
 
-    def __init__(self, command: tuple[str, ...]) -> None:
+    def __init__(self, command: tuple[str, ...], warn: Callable[[str], None]) -> None:
         if not hasattr(os, "posix_spawnp"):
             raise click.UsageError(
                 "this system cannot stop a command in time when its lock is lost; use WSL or the Python client"
             )
         processes.check_program(command)
         self._command = command
+        self._warn = warn
         self._is_started = False
 
     def prepare(self) -> None:
@@ -389,7 +432,7 @@ class CommandRunner:
         environment = {**os.environ, "HRAFT_FENCE": str(fence.revision), "HRAFT_FENCE_KEY": shown(fence.key), **variables}
         # Set the flag before starting the command, because the command may already receive Ctrl-C before `Child()` returns.
         self._is_started = True
-        child = Child(reactor, self._command, environment, lease.ttl_seconds, lambda: lease.remaining_seconds)
+        child = Child(reactor, self._command, environment, lease.ttl_seconds, lambda: lease.remaining_seconds, self._warn)
         held.on_lost(child.lose)
         code = await child.ended()
         return None if child.is_lost else code

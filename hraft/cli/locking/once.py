@@ -85,7 +85,7 @@ def once(
         wanted = check_period(period or "") if every is None else present_period(every)
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-    runner = CommandRunner(command)
+    runner = CommandRunner(command, session.warn)
 
     def tell(text: str, is_usual: bool = True) -> None:
         # Print routine messages only to a terminal, because cron sends an email for any output.

@@ -9,12 +9,16 @@ from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import pytest
+from twisted.internet.task import Clock
 
 from hraft.cli import processes
 from hraft.cli.locking import locks
 from hraft.client.transactions import Fence
 from tests.cli.cli_doubles import run
 from tests.support.requirements import needs_posix
+
+#: The pids of three processes, each the parent of the next. They are above the largest real pid.
+SCRIPT, SUDO, JOB = range(2**23, 2**23 + 3)
 
 
 class HeldLock:
@@ -57,3 +61,39 @@ def test_keys_belong_to_the_command_from_its_start(monkeypatch: pytest.MonkeyPat
         for number, handler in handlers.items():
             signal.signal(number, handler)
     assert at_start == [(True, False)], "Ctrl-C is the command's, and Ctrl-Z does not stop hraft alone"
+
+
+@needs_posix
+@pytest.mark.parametrize("ttl_seconds", [1.0, 3.0, 15.0])
+def test_a_protected_process_delays_no_kill_beyond_the_lease(monkeypatch: pytest.MonkeyPatch, ttl_seconds: float) -> None:
+    clock, child, killed_at = child_with_protected_process(monkeypatch, ttl_seconds)
+    while clock.seconds() < ttl_seconds * 0.96:
+        clock.advance(0.005)
+    assert (True, {SCRIPT, SUDO}) == (child.is_lost, killed_at.keys())
+
+
+@needs_posix
+def test_only_the_parent_of_a_protected_process_outlives_a_lost_lock_for_a_moment(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock, child, killed_at = child_with_protected_process(monkeypatch, 15.0)
+    child.lose()
+    clock.pump([0.25] * 4)
+    assert {SCRIPT: 0.0, SUDO: 0.5} == killed_at
+
+
+def child_with_protected_process(monkeypatch: pytest.MonkeyPatch, ttl_seconds: float) -> tuple[Clock, locks.Child, dict]:
+    """Return a clock, a command whose lease is never renewed, and the time of the first SIGKILL for each process."""
+    clock, killed_at = Clock(), {}
+
+    def send_signal(pid: int, number: int) -> None:
+        if number == signal.SIGKILL:
+            killed_at.setdefault(pid, clock.seconds())
+
+    monkeypatch.setattr(signal, "signal", lambda *_: None)
+    monkeypatch.setattr(processes, "adopt_orphans", lambda: None)
+    monkeypatch.setattr(processes, "start_program", lambda *_: SCRIPT)
+    monkeypatch.setattr(processes, "start_reaper", lambda _: None)
+    monkeypatch.setattr(processes, "send_signal", send_signal)
+    monkeypatch.setattr(processes, "_descendants", lambda: [SCRIPT, SUDO])
+    monkeypatch.setattr(processes, "protected_processes", lambda: [processes.ProtectedProcess(JOB, SUDO, "job")])
+    child = locks.Child(clock, ("script",), {}, ttl_seconds, lambda: ttl_seconds - clock.seconds(), lambda _: None)
+    return clock, child, killed_at
