@@ -40,7 +40,7 @@ def hint_at_undo(session: Session, prefix: str, keys: Collection[bytes], revisio
         return
     if not can_be_pruned(prefix):
         prefix = max(prefix, _common_folder(keys), key=len)
-    hraft, file = " ".join(["hraft", *_connection_options(session)]), f"before-{revision}.json"
+    hraft, file = hraft_command(session), f"before-{revision}.json"
     option = f" --prefix {quote(prefix)}" if prefix else ""
     scope = f"with the prefix {quote(prefix)}" if prefix else "of the whole store"
     prune, rest = (" --prune", "") if can_be_pruned(prefix) else ("", " (new keys stay until you delete them)")
@@ -67,6 +67,11 @@ def _common_folder(keys: Collection[bytes]) -> str:
     while shared and not (shared.endswith(b"/") and last.startswith(shared)):
         shared = shared[:-1]
     return shared.decode("utf-8", "surrogateescape")
+
+
+def hraft_command(session: Session) -> str:
+    """Return the beginning of a suggested command: `hraft` with the connection options of the running command."""
+    return " ".join(["hraft", *_connection_options(session)])
 
 
 def _connection_options(session: Session) -> Iterator[str]:

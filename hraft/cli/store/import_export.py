@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-import json
+import os
 from collections.abc import Sequence
 from functools import cache, partial
 from typing import IO, TYPE_CHECKING
 
 import click
 
-from hraft.cli.printing import field, print_error, shortened, shown
+from hraft.cli.printing import field, shortened, shown
 from hraft.cli.session import Session, bytes_of, offline, pass_session
 from hraft.cli.store.bulk_write import changes_of, check_sizes, first_with_value, write_keys
 from hraft.cli.store.checkpoints import report_checkpoints, without_stale_checkpoints
+from hraft.cli.store.doubled_prefix import DoubledPrefix
 from hraft.cli.store.hints import can_be_pruned, hint_at_backup, hint_at_prefix, hint_at_undo
 from hraft.cli.store.history_budget import HistoryBudget
 from hraft.cli.store.json_tables import with_tables_at
@@ -30,10 +31,6 @@ from hraft.operating_system.shell import RECODES_OUTPUT
 
 if TYPE_CHECKING:
     from hraft.cli.store.model_check import ModelCheck
-
-
-def _warn(session: Session, text: str) -> None:
-    print_error(json.dumps({"warning": text}) if session.printing.is_json else f"hraft: warning: {text}")
 
 
 @click.command("import")
@@ -95,6 +92,10 @@ def import_keys(
     `webshop/`. --prune refuses a file without keys, unless the file is `{}` or has a comment. It also refuses output of `etcdctl
     get` that `--limit` has truncated.
 
+    The exports of Consul and etcd contain complete keys, so --prefix would double their prefix. --prune refuses such an export,
+    and prints a `jq` command that removes the prefix. --prune also refuses any other file that has the complete name of a key
+    that would be deleted, such as the output of `hraft export` without --prefix.
+
     Job checkpoints are neither pruned nor set back to an earlier value, and a warning names the checkpoints that were skipped.
     Three kinds of keys count as checkpoints: `JOB/once` keys, in which `hraft once` stores the last completed period, keys that
     record the last run of a Celery beat task, and counters under `LIMITS:`, for rate limits whose window is too long for a ttl.
@@ -108,13 +109,15 @@ def import_keys(
     has been given a lease, and makes its other changes.
     """
     # `cache` prints each distinct warning only once. A retried import would otherwise repeat its warnings.
-    warn = cache(partial(_warn, session))
+    warn = cache(session.warn)
     if is_pruning:
         _check_pruned_prefix(prefix)
     elif model_name is not None and prefix[-1:].isalnum():
         warn(f"the keys begin with {prefix!r} without a slash; did you mean --prefix {prefix}/?")
     model = None if model_name is None else _model_check(session, model_name, prefix, warn)
     values = _read_file(file, kind, prefix, model, is_pruning, warn)
+    doubled_prefix = DoubledPrefix(session, prefix, values, _path_of(file), _options_to_repeat(model_name, is_dry_run))
+    doubled_prefix.check_file(is_pruning, warn)
     if model is not None:
         values = model.keys_to_store(values, has_types(str(getattr(file, "name", "stdin")), kind))
     if model is not None and is_pruning:
@@ -122,6 +125,8 @@ def import_keys(
             model.check(values)  # With --prune, the file alone must be valid, so validate it before contacting a node.
         except ValueError as error:
             session.fail(error)
+    if is_pruning:
+        doubled_prefix.check_store()
     if model is not None and model.ordered_tables and not is_pruning:
         # If the store already holds an OrderedDict as JSON in one key, write it as JSON again. With separate keys, the old JSON
         # would stay in the store and impose its order on them.
@@ -169,6 +174,20 @@ def _check_pruned_prefix(prefix: str) -> None:
         raise click.UsageError("--prune needs a --prefix, such as web/; without one, it would delete all other keys of the store")
     if not can_be_pruned(prefix):
         raise click.UsageError(f"--prune would also delete keys such as {prefix + '2/a'!r}; did you mean --prefix {prefix}/?")
+
+
+def _path_of(file: IO[bytes]) -> str | None:
+    """Return the path at which another command can read the file again, or None for stdin or a pipe."""
+    name = str(getattr(file, "name", ""))
+    return name if os.path.isfile(name) else None
+
+
+def _options_to_repeat(model_name: str | None, is_dry_run: bool) -> list[str]:
+    """Return the options that a suggested import must keep, so that it is as safe as the command that the user has typed."""
+    options = [] if model_name is None else ["--model", model_name]
+    if is_dry_run:
+        options.append("--dry-run")
+    return options
 
 
 def _model_check(session: Session, name: str, prefix: str, warn: Warn) -> ModelCheck:
@@ -264,7 +283,7 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
     a name such as `PATH` affects the program that loads the file. In CSV, formulas get a leading apostrophe, and values such as
     `1.10` or `true` get a leading tab, so that spreadsheets treat them as text. `hraft import` removes both characters.
     """
-    start, warn = bytes_of(prefix), partial(_warn, session)
+    start, warn = bytes_of(prefix), session.warn
 
     async def read(client: Client) -> dict[bytes, bytes]:
         if revision is None:

@@ -11,7 +11,15 @@ Entry: TypeAlias = tuple[bytes, bytes, str]
 Warn: TypeAlias = Callable[[str], None]
 
 
-class Omitted(bytes):
+class ConsulValue(bytes):
+    """A value from the output of `consul kv export`."""
+
+
+class EtcdValue(bytes):
+    """A value from the output of `etcdctl get -w json`."""
+
+
+class Omitted(EtcdValue):
     """An empty value that may not really be empty, because the file may have been exported without values (`--keys-only`)."""
 
 

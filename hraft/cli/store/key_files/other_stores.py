@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from hraft.cli.store.key_files.entries import Entry, Incomplete, Omitted, Warn, quoted
+from hraft.cli.store.key_files.entries import ConsulValue, Entry, EtcdValue, Incomplete, Omitted, Warn, quoted
 
 
 class _ConsulPair(msgspec.Struct, frozen=True):
@@ -40,7 +40,7 @@ def read_consul(found: list[Any], warn: Warn) -> Iterator[Entry]:
     if flagged := [pair.key for pair in pairs if pair.flags]:
         warn(f"the flags of {len(flagged)} keys are left out, such as those of {quoted(flagged[0])}")
     for number, pair in enumerate(pairs, 1):
-        yield pair.key.encode(), pair.value, f"item {number}"
+        yield pair.key.encode(), ConsulValue(pair.value), f"item {number}"
 
 
 def advice_for_listing(found: object) -> str | None:
@@ -94,4 +94,4 @@ def read_etcd(text: str, warn: Warn) -> Iterator[Entry]:
         warn(f"{len(expiring)} keys with a lease are left out, such as {quoted(expiring[0])}; `hraft import-etcd` copies them")
     for number, pair in enumerate(found.kvs, 1):
         if not pair.lease:
-            yield pair.key, pair.value if has_values else Omitted(), f"item {number}"
+            yield pair.key, EtcdValue(pair.value) if has_values else Omitted(), f"item {number}"

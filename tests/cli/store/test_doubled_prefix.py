@@ -1,0 +1,59 @@
+"""`hraft import` of a file whose keys already have the prefix."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+
+import pytest
+
+from tests.cli.store.doubled_prefix_cases import STORED, consul_export, etcd_export, stored_node
+from tests.cli.store.import_doubles import Node
+
+PRUNE = ("--prefix", "web/", "--prune")
+
+
+@pytest.mark.parametrize("export", [consul_export, etcd_export, dict])
+@pytest.mark.parametrize("others", [{}, {"db/host": "h"}], ids=["of the prefix", "of the whole store"])
+def test_prune_does_not_delete_the_keys_of_the_file(export, others) -> None:
+    node = stored_node()
+    result, _ = node.imports(export({"web/size": "2", **others}), *PRUNE)
+    assert (2, STORED) == (result.exit_code, node.values("web/"))
+    assert "'web/size' becomes 'web/web/size'" in result.stderr
+
+
+@pytest.mark.parametrize("export", [consul_export, etcd_export])
+def test_an_export_of_the_prefix_is_refused_before_any_request(export) -> None:
+    node = Node()
+    result, _ = node.imports(export({"web/size": "2"}), *PRUNE, "--dry-run")
+    assert (2, []) == (result.exit_code, node.requests)
+    assert result.stderr.endswith("import - --prefix web/ --prune --dry-run\n")
+
+
+def test_jq_is_not_suggested_for_binary_keys() -> None:
+    export = etcd_export({"web/size": "2"})
+    export["kvs"][0]["key"] = b64encode(b"web/\xff").decode()
+    result, _ = Node().imports(export, *PRUNE)
+    assert (2, False) == (result.exit_code, "jq" in result.stderr)
+
+
+def test_without_prune_a_doubled_prefix_gets_a_warning() -> None:
+    node = Node()
+    result, _ = node.imports(etcd_export({"web/size": "2"}), "--prefix", "web/", is_json=True)
+    assert (0, {"web/web/size": "2"}) == (result.exit_code, node.values("web/web/"))
+    assert "the prefix is doubled" in json.loads(result.stderr)["warning"]
+
+
+@pytest.mark.parametrize(
+    ("document", "expected"),
+    [
+        ({"web": {"size": "2"}}, {"web/web/size": "2"}),
+        ({"size": "1", "web/size": "2"}, {"web/size": "1", "web/web/size": "2"}),
+        (etcd_export({"db/host": "h", "web/new": "2"}), {"web/db/host": "h", "web/web/new": "2"}),
+    ],
+    ids=["a table", "an export with --prefix", "another store below the prefix"],
+)
+def test_a_folder_may_have_the_name_of_the_prefix(document, expected) -> None:
+    node = stored_node()
+    result, _ = node.imports(document, *PRUNE)
+    assert (0, expected, False) == (result.exit_code, node.values("web/"), "doubled" in result.stderr)
