@@ -463,7 +463,9 @@ class HttpConnection(protocol.Protocol):
                 if scheduler.is_over or not (is_first or clock.seconds() - began_seconds < PIPELINED_SECONDS):
                     self._later = scheduler.later(self._serve)
                     break
-                request = requests.next()
+                # TLS delivers the rest of a read even after reading was paused. That data waits until the pending check of the
+                # headers has ended, because a request that has been started can no longer be refused.
+                request = requests.next() if self._checking is None else None
                 if request is None:
                     self._check_head()
                     break
@@ -528,12 +530,14 @@ class HttpConnection(protocol.Protocol):
         if self._checking is None:  # The connection began to close while the check was running.
             return
         self._checking = None
-        if problem is None:
-            if is_first:
-                self._send_continue()
-            self._set_reading()
-        else:
+        if problem is not None:
             self.refuse(problem)
+            return
+        if is_first:
+            self._send_continue()
+        self._set_reading()
+        if self._requests.unread and not self._is_serving and self._later is None:
+            self._serve()
 
     def _send_continue(self) -> None:
         """Send `100 Continue` if the client is waiting for it before sending the request body."""
@@ -753,6 +757,8 @@ class HttpConnection(protocol.Protocol):
         Reading continues while a request is being answered, in order to detect a disconnect, but only until more than
         PIPELINED_BYTES are buffered. Reading also pauses while the write buffer is full, and during an asynchronous check of a
         request's headers.
+
+        With TLS, `dataReceived` can still be called after a pause, for the other TLS records of the same read.
         """
         if self._state is CLOSING:
             return
