@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import http.client
+import json
 import shlex
 import signal
 import socket
 import ssl
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
+from itertools import product
 from pathlib import Path
 
 import pytest
 
+from hraft import BlockingClient, read_credentials
+from hraft.auth.users import hash_token
 from tests.support import certificates
+from tests.support.client_threads import in_thread
 from tests.support.paths import ROOT
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster, wait_until
 
@@ -150,3 +155,45 @@ def test_a_node_that_does_not_belong(secured: ProcessCluster) -> None:
     assert not late.comes_up()
     assert f"hraft: --cert {old.certificate}: it expired at " in late.log()
     assert "Traceback" not in first.log() + late.log() + stranger.log()
+
+
+@in_thread
+def test_a_write_with_a_revoked_token_gets_its_refusal(cluster: ProcessCluster) -> None:
+    """A client reads its token file again only after a 401. Each node first asks the leader whether a token is new."""
+
+    def write_secret(path: Path, text: str) -> None:
+        path.with_suffix(".new").touch(0o600)
+        path.with_suffix(".new").write_text(text)
+        path.with_suffix(".new").replace(path)
+
+    users, admin, token, old = (cluster.folder / name for name in ("users", "admin", "token", "old"))
+    write_secret(admin, "hraft_" + "t" * 43)
+    write_secret(users, json.dumps({"user": "admin", "role": "admin", "tokens": [hash_token(admin.read_text())]}))
+    made, context = certificates.node("localhost"), ssl.create_default_context(cafile=certificates.ca())
+    cluster.context = context
+    cluster.certificates_of = lambda node: [f"--cert={made.certificate}", f"--key={made.key}", f"--cacert={certificates.ca()}"]
+    nodes = cluster.start(2, "--auth", f"file:{users}", "--join-auth", str(admin), *PATIENT)
+    urls = [f"https://localhost:{node.http_port}" for node in nodes]
+    cluster.environment.update(HRAFT_ENDPOINTS=",".join(urls), HRAFT_CACERT=certificates.ca(), HRAFT_TOKEN_FILE=str(admin))
+    hraft(cluster, "users", "add", "web", "--role", "write", "--no-password")
+    write_secret(token, hraft(cluster, "users", "token", "web").stdout)
+    sizes = (1, 5_000, 20_000, 60_000, 100_000)
+    with ExitStack() as stack:
+        # Each client makes a single attempt, so a retry cannot hide a lost refusal.
+        options = {"cacert": certificates.ca(), "idempotent": False}
+        clients = {
+            (url, size): stack.enter_context(BlockingClient(url, credentials=read_credentials(token), **options))
+            for url in urls
+            for size in sizes
+        }
+        for client in clients.values():
+            client.put("a", "1")
+        write_secret(old, token.read_text())
+        write_secret(token, hraft(cluster, "users", "token", "web").stdout)
+        hraft(cluster, "users", "token", "web", "--revoke-file", str(old))
+        for (_, size), client in clients.items():
+            client.put("a", "x" * size)
+    for node, size in product(nodes, sizes):
+        with closing(http.client.HTTPSConnection("localhost", node.http_port, timeout=PATIENCE_SECONDS, context=context)) as web:
+            web.request("PUT", "/v1/kv/a", b"x" * size, {"Authorization": f"Bearer {old.read_text().strip()}"})
+            assert 401 == web.getresponse().status
