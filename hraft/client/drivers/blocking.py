@@ -6,6 +6,9 @@ lease renewal, runs in a daemon thread.
 In an application thread, a signal handler can raise an exception or call the client between any two steps. So this module has no
 lock that such a call could find already held. For the same reason, a connection that a thread is using is closed only by that
 thread. Other threads only shut its socket down.
+
+A signal handler can raise any built-in exception. So the driver reports its own conditions only with its own exception classes,
+and `_is_network_error` has to recognize only the errors of sockets and of http.client.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from time import sleep
 from typing import Any, TypeAlias, TypeVar, cast
 from weakref import ref
 
-from hraft.client.drivers.descriptors import CheckedReader, adopt, check_all, is_own, is_readable
+from hraft.client.drivers.descriptors import CheckedReader, ReadTimeout, adopt, check_all, is_own, is_readable
 from hraft.client.drivers.disk import RealDisk
 from hraft.client.drivers.forks import NETWORK_SECONDS, delaying_exit, delaying_forks, prepare_for_threads, start_before_exit
 from hraft.client.drivers.interface import (
@@ -45,6 +48,7 @@ from hraft.client.drivers.interface import (
     LONGEST_WAIT_SECONDS,
     NOT_HTTP,
     OWN_CONNECTION,
+    UNKNOWN_HOST,
     BackgroundTask,
     CancelToken,
     Disk,
@@ -344,12 +348,11 @@ class BlockingDriver:
         return connection
 
     def _open_socket(self, host: str, port: int, expires_at: float, scope: CancelToken) -> socket.socket:
-        """Try the addresses of `host` in order, and return a socket for the first that accepts. Raises OSError."""
+        """Try the addresses of `host` in order, and return a socket for the first that accepts. Raises NotSent or OSError."""
         lookup = self._lookups.get(host) or self._lookups.setdefault(host, _Lookup(host))
-        if not lookup.wait(expires_at - self.seconds(), scope):
-            raise TimeoutError
+        lookup.wait(expires_at - self.seconds(), scope)
         self._lookups.pop(host, None)
-        error: OSError = socket.gaierror(socket.EAI_NONAME, host)
+        error: Exception = NotSent(UNKNOWN_HOST)
         for tried_count, address in enumerate(lookup.addresses):
             remaining_seconds = max(0.001, expires_at - self.seconds())
             began_at, share_seconds = self.seconds(), remaining_seconds / (len(lookup.addresses) - tried_count)
@@ -384,7 +387,7 @@ def _connected_socket(address: str, port: int, timeout_seconds: float, scope: Ca
 
 
 def _set_up(opened: socket.socket, step: Callable[[], object], scope: CancelToken) -> None:
-    """Run `step`, which connects a new socket or performs its TLS handshake. If `scope` ends first, abort the step."""
+    """Run `step`, which connects a new socket or performs its TLS handshake. Raises NotSent if `scope` ends first."""
 
     def stop() -> None:
         stops.append(True)
@@ -396,6 +399,10 @@ def _set_up(opened: socket.socket, step: Callable[[], object], scope: CancelToke
         scope.add(stop)
         if not stops:
             step()
+    except OSError as error:
+        # The error of an aborted step is not passed on, because it would look like a failure of the node or of its TLS settings.
+        if not (stops and _is_network_error(error, inf)):
+            raise
     finally:
         scope.discard(stop)
     if stops:
@@ -482,17 +489,32 @@ class _Lookup:
         try:
             _start_thread(work, None)
         except NoThread:
-            self._run(host)
+            self._run_in_calling_thread(host)
 
     def _run(self, host: str) -> None:
-        with suppress(OSError, UnicodeError), delaying_forks(NETWORK_SECONDS):
-            self.addresses = [str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+        with suppress(OSError, UnicodeError):
+            self._resolve(host)
         self._is_done = True
         for woken in self._waiting:
             woken.set()
 
-    def wait(self, timeout_seconds: float, scope: CancelToken) -> bool:
-        """Wait for the lookup, and return whether it has finished. The wait ends early at the timeout or when `scope` ends."""
+    def _resolve(self, host: str) -> None:
+        with delaying_forks(NETWORK_SECONDS):
+            self.addresses = [str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+
+    def _run_in_calling_thread(self, host: str) -> None:
+        """Resolve the host name like `_run`, but let the exception of a signal handler propagate."""
+        try:
+            self._resolve(host)
+        except (socket.gaierror, UnicodeError):
+            pass
+        except OSError as error:
+            if not _is_network_error(error, inf):
+                raise
+        self._is_done = True
+
+    def wait(self, timeout_seconds: float, scope: CancelToken) -> None:
+        """Wait until the lookup has finished. Raises NotSent at the timeout, or if `scope` ends first."""
         self._waiting.append(woken := _Latch())
         if not self._is_done:
             try:
@@ -500,12 +522,15 @@ class _Lookup:
                 run(woken.wait(timeout_seconds))
             finally:
                 scope.discard(woken.set)
+            # Read the latch first. If it is set although the lookup has not finished, then the scope has set it.
+            was_woken = woken.is_set()
+            if not self._is_done:
+                raise NotSent(ENDED) if was_woken else NotSent(CONNECT_TIMEOUT, has_timed_out=True)
         # Wait briefly for the lookup thread to exit. uWSGI forks without running Python's fork hooks, and if a thread is waiting
         # for the GIL at that moment, the child hangs.
         until = monotonic_seconds() + _THREAD_END_SECONDS
-        while self._is_done and self._work() and monotonic_seconds() < until:
+        while self._work() and monotonic_seconds() < until:
             sleep(0.001)
-        return self._is_done
 
 
 def _is_usable(connection: http.client.HTTPConnection) -> bool:
@@ -516,27 +541,29 @@ def _is_usable(connection: http.client.HTTPConnection) -> bool:
     return connection.sock is not None and is_own(connection.sock) and not is_readable(connection.sock, 0.0)
 
 
-#: How much too early a timeout can fire when another library, such as gevent, provides the timer.
-_EARLY_SECONDS = 0.002
-#: How much too early a timeout can fire and still count as the socket's, if its message matches `_SOCKET_TIMEOUT`. This tolerance
-#: is larger than `_EARLY_SECONDS`, because clocks and timers can have a resolution of 16 ms.
-_COARSE_SECONDS = 0.05
+#: How much too early a socket timeout can fire. Clocks and timers can have a resolution of 16 ms.
+_EARLY_SECONDS = 0.05
+#: The messages of socket timeouts, in Python's own sockets and in those of gevent and eventlet.
 _SOCKET_TIMEOUT = re.compile(r"(.*The (read|write|handshake) operation )?timed out")
 
 
 def _is_network_error(error: BaseException, expires_at: float) -> bool:
     """Return whether `error` is a failure of the connection, rather than an exception raised by the application.
 
-    `expires_at` is when the socket's timeout is due. A much earlier TimeoutError without an errno is not from the socket.
+    `expires_at` is when the socket's timeout is due. A TimeoutError without an errno is not from the socket if it comes much
+    earlier, or if it has another message. The time alone is not enough, because a step that reads several times can take longer
+    than the socket's timeout.
 
     An exception from the application must propagate unchanged. Celery, for example, raises one in a signal handler when a task
     exceeds its time limit.
     """
+    if isinstance(error, ReadTimeout):
+        return True
     if isinstance(error, OSError) and error.errno is None and not isinstance(error, ssl.SSLError | http.client.HTTPException):
         # Operating system errors have an errno, and this error has none. So it is only a network error if it is a socket timeout,
         # whose class is always exactly TimeoutError.
-        early_seconds = _COARSE_SECONDS if _SOCKET_TIMEOUT.fullmatch(str(error)) else _EARLY_SECONDS
-        return type(error) is TimeoutError and monotonic_seconds() >= expires_at - early_seconds
+        is_due = monotonic_seconds() >= expires_at - _EARLY_SECONDS
+        return type(error) is TimeoutError and is_due and _SOCKET_TIMEOUT.fullmatch(str(error)) is not None
     return isinstance(error, OSError | http.client.HTTPException)
 
 
@@ -614,6 +641,8 @@ class _ResponseStream:
                 raise
         with self._errors(lambda _: response_timeout(timeout_seconds), inf):
             self._response = _call_with_extended_timeout(self._socket, self.connection.getresponse, patience, ResponseLost)
+            if self._ends:  # http.client takes the end of an aborted connection for the end of the headers.
+                raise ResponseLost(ENDED)
         self.status = self._response.status
         self.headers = {name.lower(): value for name, value in self._response.headers.raw_items()}
 
@@ -630,7 +659,7 @@ class _ResponseStream:
             data = self._response.read1(_PIECE_BYTES)
             missing_bytes = self._response.length  # None without a Content-Length.
             if missing_bytes and not data:
-                raise http.client.IncompleteRead(b"", missing_bytes)
+                raise ResponseLost(INCOMPLETE)
         if not data or missing_bytes == 0:
             self._ends.append(False)
             if self._ends[0]:

@@ -7,7 +7,6 @@ checks it before it uses the socket again.
 
 from __future__ import annotations
 
-import errno
 import io
 import os
 import select
@@ -16,6 +15,7 @@ import ssl
 from typing import Any
 from weakref import ref
 
+from hraft.client.drivers.interface import ResponseLost
 from hraft.operating_system import IS_POSIX
 
 #: How often `CheckedReader` interrupts a wait for data to check that the file descriptor still belongs to the socket. If the
@@ -67,6 +67,10 @@ def is_readable(opened: socket.socket, timeout_seconds: float) -> bool:
     return bool(poll.poll(timeout_seconds * 1000))
 
 
+class ReadTimeout(TimeoutError):
+    """`CheckedReader` has received no data within the socket's timeout."""
+
+
 class CheckedReader(io.RawIOBase):
     """Reads a long-lived response, such as a watch, and checks the socket's file descriptor before each read.
 
@@ -92,10 +96,10 @@ class CheckedReader(io.RawIOBase):
             if has_data:
                 return self._reader.readinto(buffer)
             if remaining_seconds <= 0:
-                raise TimeoutError("timed out")
+                raise ReadTimeout
             has_data = is_readable(opened, min(remaining_seconds, _CHECK_INTERVAL_SECONDS))
             remaining_seconds -= _CHECK_INTERVAL_SECONDS
-        raise ConnectionAbortedError(errno.EBADF, "the program has closed the connection")
+        raise ResponseLost("the program has closed the connection")
 
     def close(self) -> None:
         if self._reader is not None:
