@@ -23,6 +23,8 @@ from tests.support.grpc_cases import GrpcTestCase
 from tests.support.users_doubles import EVERYBODY, USERS, at_once
 from tests.support.web_doubles import FakeLeaderHint
 
+READ_A = m.RequestOp(request_range=m.RangeRequest(b"a"))
+
 
 def keys_of(response: m.WatchResponse) -> list[bytes]:
     return [event.kv.key for event in response.events if event.kv is not None]
@@ -34,6 +36,16 @@ class CallTests(GrpcTestCase):
         written = self.call("KV/Put", m.PutRequest(b"a", b"\xff"), m.PutResponse)
         found = self.call("KV/Range", m.RangeRequest(b"a"), m.RangeResponse)
         self.assertEqual((2, [m.KeyValue(b"a", 2, 2, 1, b"\xff")]), (written.header.revision, found.kvs))
+
+    def test_the_error_for_a_response_that_is_too_large_reports_that_a_write_was_applied(self) -> None:
+        self.node.put(Set(b"a", b"x" * 100_000))
+        with patch("hraft.etcd.grpc.CONNECTIONS_BYTES", 1000):
+            for method, message in (("KV/Range", m.RangeRequest(b"a")), ("KV/Txn", m.TxnRequest(success=[READ_A]))):
+                self.assertNotIn("applied", self.failed(method, message)[1])
+            code, text = self.failed("KV/DeleteRange", m.DeleteRangeRequest(b"a", prev_kv=True))
+        self.assertEqual(8, code)
+        self.assertIn("its writes were applied", text)
+        self.assertIsNone(self.node.state_machine.get(b"a"))
 
     def test_errors(self) -> None:
         """Clients compare the texts."""
