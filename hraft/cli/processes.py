@@ -25,6 +25,7 @@ import click
 
 from hraft.cli.printing import print_error
 from hraft.operating_system import IS_LINUX, IS_POSIX
+from hraft.operating_system.shell import quote
 
 #: How long a process has to exit after SIGTERM before it gets SIGKILL. The expiry or loss of a lock can shorten this time.
 GRACE_SECONDS = 5.0
@@ -49,7 +50,11 @@ def _reason_not_runnable(program: str) -> str | None:
         if os.path.dirname(program) and os.path.isdir(program):
             return "it is a directory"
         advice = "make it executable with chmod +x" if IS_POSIX else "put the name of its interpreter before it"
-        return f"it is not executable; {advice}" if shutil.which(program, os.F_OK) else "program not found"
+        if shutil.which(program, os.F_OK):
+            return f"it is not executable; {advice}"
+        if IS_POSIX and len(program.split()) > 1:
+            return f"program not found; to run a shell command, use: sh -c {quote(program)}"
+        return "program not found"
     line = _first_line(path)
     words = line[2:].split() if line.startswith(b"#!") and IS_POSIX else []
     if not words:

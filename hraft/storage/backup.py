@@ -6,14 +6,13 @@ A backup has the format of a snapshot file (docs/disk-format.md).
 from __future__ import annotations
 
 import os
+import secrets
 import zlib
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterable
 from contextlib import suppress
 from gzip import BadGzipFile, GzipFile
 from io import BufferedReader
-from itertools import chain
-from os.path import dirname
 from typing import IO
 from urllib.parse import quote
 
@@ -23,6 +22,9 @@ from hraft.raft.types import Snapshot
 from hraft.storage.files import FileSystem, sync, sync_directory, write_all
 from hraft.storage.snapshots import SNAPSHOT_NAME, snapshot_name, verified
 
+#: The suffix of a backup that is not complete.
+_WRITING = ".writing"
+
 
 class BackupFile:
     """Writes a backup to a file, which gets its final name only when it is complete, verified and durable.
@@ -31,12 +33,13 @@ class BackupFile:
     backup does not affect the Raft log.
     """
 
-    def __init__(self, file_system: FileSystem, path: str) -> None:
+    def __init__(self, file_system: FileSystem, path: str, is_shared: bool = False) -> None:
+        """Create the temporary file. If other processes may write to `path`, too, set `is_shared` to get a unique one."""
         self.size_bytes = 0
         self._file_system = file_system
         self._path = path
         #: The path of the file until it is complete.
-        self.temporary = f"{path}.writing"
+        self.temporary = f"{path}.{secrets.token_hex(4)}{_WRITING}" if is_shared else f"{path}{_WRITING}"
         self._file = file_system.create(self.temporary)
 
     def append(self, data: bytes) -> None:
@@ -51,13 +54,13 @@ class BackupFile:
     def complete(self) -> Snapshot:
         """Verify the temporary file and give it its final name, replacing any existing file.
 
-        Return the metadata of the snapshot in the file. Raises LogCorrupted if the file is incomplete.
+        Return the metadata of the snapshot in the file. Raises LogCorrupted if the file is incomplete. The new name is
+        durable only after the caller has synced the directory.
         """
         sync(self._file)
         self._file.close()
         snapshot = verified(self._file_system, self.temporary, None)
         self._file_system.rename(self.temporary, self._path)
-        sync_directory(self._file_system, dirname(self._path) or ".")
         return snapshot
 
     def abort(self) -> None:
@@ -97,6 +100,7 @@ class BackupDirectory:
         except BaseException:
             file.abort()
             raise
+        sync_directory(self._file_system, self._path)
         self._prune()
         return path
 
@@ -108,14 +112,16 @@ class BackupDirectory:
 
     def _names(self) -> list[str]:
         """Return the file names of this node's backups, oldest first."""
-        begin = self._begin
-        names = self._file_system.listdir(self._path)
-        return sorted(name for name in names if name.startswith(begin) and SNAPSHOT_NAME.fullmatch(name[len(begin) :]))
+        return sorted(filter(self._is_own, self._file_system.listdir(self._path)))
+
+    def _is_own(self, name: str) -> bool:
+        """Return whether `name` is that of a backup of this node. The id of another node may begin with this node's id."""
+        return name.startswith(self._begin) and SNAPSHOT_NAME.fullmatch(name[len(self._begin) :]) is not None
 
     def _remove_leftovers(self) -> None:
         """Remove temporary files of backups that were interrupted."""
         for name in self._file_system.listdir(self._path):
-            if name.startswith(self._begin) and name.endswith(".writing"):
+            if name.endswith(_WRITING) and self._is_own(name.removesuffix(_WRITING)):
                 self._file_system.remove(f"{self._path}/{name}")
 
 
@@ -165,11 +171,18 @@ def copy_original(source: BufferedReader | GzipFile, target: IO[bytes], name: st
         return
     if begin.startswith(BOM_UTF8):
         source.read(len(BOM_UTF8))
-    header = _read_header(source, name)
-    for line in chain([header], source):
-        kept = line.rstrip(b"\r\n")
-        if kept:
-            target.write(kept + b"\n")
+    # A long line is copied in parts, because a line of a damaged file may be larger than the available memory.
+    part = _read_header(source, name)
+    is_in_line = False
+    while part:
+        if kept := part.rstrip(b"\r\n"):
+            target.write(kept)
+            is_in_line = True
+        is_line_end = part.endswith(b"\n")
+        part = source.readline(limits.ENTRY_BYTES)
+        if is_in_line and (is_line_end or not part):
+            target.write(b"\n")
+            is_in_line = False
 
 
 def _read_header(source: BufferedReader | GzipFile, name: str) -> bytes:

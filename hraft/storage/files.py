@@ -47,6 +47,16 @@ class OutOfDescriptors(StorageFull):
         super().__init__(f"no more files can be opened: {error}; raise the limit of open files (docs/operating.md#open-files)")
 
 
+class DirectorySyncUnsupported(StorageFailed):
+    """The file system cannot sync a directory, as with some network shares and shared folders of virtual machines."""
+
+    def __init__(self, path: str, error: OSError) -> None:
+        super().__init__(
+            f"{path}: fsync of the directory failed: {error}; this file system cannot sync directories, so a power cut could "
+            "lose new files; use a local file system, such as ext4 or XFS"
+        )
+
+
 class File(Protocol):
     """An open file that is read and written at given byte offsets."""
 
@@ -311,6 +321,8 @@ def _sync_directory(file_system: FileSystem, path: str) -> None:
     except OSError as error:
         if is_out_of_descriptors(error):
             raise  # The directory was not opened, so no fsync has failed.
+        if error.errno in (errno.EINVAL, errno.ENOTSUP):
+            raise DirectorySyncUnsupported(path, error) from error
         raise StorageFailed(f"{path}: fsync of the directory failed: {error}; the data on disk is unknown") from error
 
 

@@ -52,3 +52,9 @@ def test_a_script_runs_with_its_arguments(script, tmp_path, monkeypatch, first_l
 def test_a_program_for_another_machine_is_not_given_to_the_shell(script):
     with pytest.raises(OSError, match="Exec format error"):
         start_program(subprocess.check_output, (script(b"\x7fELF\0\0\n"),))
+
+
+@needs_posix
+def test_the_error_for_a_command_line_in_one_word_suggests_a_shell():
+    with pytest.raises(click.UsageError, match="use: sh -c 'cat -v file'"):
+        check_program(("cat -v file",))

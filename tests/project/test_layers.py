@@ -114,7 +114,7 @@ PARTS = {
     "cli": (
         "completion duration_options printing processes",
         "session",
-        "main reactor",
+        "lease_ids main reactor",
         "backup",
         "deployment learning locking security store",
         "operating",

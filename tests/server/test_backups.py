@@ -194,7 +194,7 @@ def test_incomplete_backups_are_removed(tmp_path: Path) -> None:
     with pytest.raises(OSError, match="full"):
         directory.write(Snapshot(6, 1, snapshot.configuration), broken())
     assert 1 == len(os.listdir(tmp_path / "b"))
-    (tmp_path / "b" / "c1.n1.x.jsonl.writing").write_text("x")
+    (tmp_path / "b" / "c1.n1.00000000000000000002-00000000000000000001.jsonl.writing").write_text("x")
     directory.write(snapshot, parts)
     assert 1 == len(os.listdir(tmp_path / "b"))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import sys
 import tempfile
@@ -25,7 +26,7 @@ from hraft.member_names import check_name
 from hraft.net.addresses import is_loopback, parse_address, parse_advertised
 from hraft.raft.types import Snapshot
 from hraft.storage.backup import BackupFile
-from hraft.storage.files import LocalFileSystem
+from hraft.storage.files import DirectorySyncUnsupported, LocalFileSystem, sync_directory
 
 
 def _address(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
@@ -53,11 +54,15 @@ def backup(session: Session, file: str) -> None:
 
     The backup contains all writes that were acknowledged before the command began.
 
-    The data is written to FILE.writing, verified, and then renamed, which replaces an older FILE. If FILE is -, the verified data
-    is written to stdout.
+    The data is written to a temporary file, FILE.RANDOM.writing, verified, and then renamed. This replaces an older FILE, even if
+    it is a symbolic link. If FILE is -, the verified data is written to stdout. The backup is not compressed.
     """
+    if not is_stream(file):
+        _warn_of_name(session, file)
     with _regular_file(file) as path:
         snapshot, size_bytes = _back_up(session, path)
+    if not is_stream(file):
+        _sync_name(session, file)
     told: dict[str, Any] = {"file": file, "index": snapshot.index, "term": snapshot.term, "bytes": size_bytes}
     words = f"{file}: {size_bytes} bytes, all entries up to {snapshot.index}"
     if is_stream(file):
@@ -67,6 +72,23 @@ def backup(session: Session, file: str) -> None:
         session.printing.document(told)
     else:
         session.printing.line(words)
+
+
+def _warn_of_name(session: Session, file: str) -> None:
+    """Warn if the name of the backup suggests something that the command does not do."""
+    # A link is not followed, because another user who can write to the directory could point it at any file.
+    if os.path.islink(file):
+        session.warn(f"{file} is a symbolic link, which the backup replaces; to write to the target of a link, pass its path")
+    if file.endswith((".gz", ".bz2", ".xz", ".zst", ".zip")):
+        session.warn(f"{file} is not compressed, despite its name; to compress a backup, use `hraft backup - | gzip > FILE`")
+
+
+def _sync_name(session: Session, file: str) -> None:
+    """Make the name of a complete backup durable, or warn if its file system cannot do that."""
+    try:
+        sync_directory(LocalFileSystem(), os.path.dirname(file) or ".")
+    except DirectorySyncUnsupported:
+        session.warn(f"{file} is complete, but its file system cannot sync directories, so a power cut may still lose the file")
 
 
 @contextmanager
@@ -94,7 +116,7 @@ def _back_up(session: Session, path: str) -> tuple[Snapshot, int]:
 
     Raises LogCorrupted if verification shows that the backup could not be restored.
     """
-    writing = BackupFile(LocalFileSystem(), path)
+    writing = BackupFile(LocalFileSystem(), path, is_shared=True)
 
     async def body(client: Client) -> None:
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -15,13 +16,17 @@ from hraft.errors import FormatUnknown, HraftError, LogCorrupted, RevisionCompac
 from hraft.kv.snapshot import decode_prefix
 from hraft.storage.backup import copy_original, is_original
 
+_DESCRIPTOR_NAME = re.compile(r"/dev/(stdin|stdout|stderr|fd/\d+)")
+
 
 def is_stream(file: str) -> bool:
     """Return whether `file` is `-`, a pipe or a device, as opposed to a regular file or a path that does not exist.
 
-    Every path below /dev/ counts as a device.
+    The name of a file descriptor, such as /dev/stdout, counts as a stream even if the shell has redirected it to a regular file.
     """
-    return file == "-" or file.startswith("/dev/") or (os.path.exists(file) and not os.path.isfile(file))
+    if file == "-" or _DESCRIPTOR_NAME.fullmatch(os.path.normpath(file)):
+        return True
+    return os.path.exists(file) and not os.path.isfile(file)
 
 
 @contextmanager

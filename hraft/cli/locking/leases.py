@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from hraft.cli.duration_options import WholeSeconds
+from hraft.cli.lease_ids import LeaseId
 from hraft.cli.printing import field, shown
 from hraft.cli.session import Session, pass_session
 from hraft.client.calls import calls_of
@@ -14,7 +15,7 @@ from hraft.client.client import Client
 from hraft.client.errors import LeaseLost
 from hraft.client.recipes.lease_keeper import LeaseKeeper
 
-_id = click.argument("lease", type=click.IntRange(min=1))
+_id = click.argument("lease", type=LeaseId())
 
 
 @click.group()

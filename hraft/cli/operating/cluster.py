@@ -17,7 +17,7 @@ from hraft.cli.printing import mebibytes, print_error, shown
 from hraft.cli.session import CHECK_ENDPOINTS, UNAVAILABLE, UNKNOWN, Session, listed_urls, pass_session, view_at
 from hraft.client.client import Client
 from hraft.client.drivers.blocking import run
-from hraft.client.errors import ClientError, Forbidden, LoginNeeded, Refused
+from hraft.client.errors import ClientError, Forbidden, LoginNeeded, Refused, Unavailable
 from hraft.client.results import ClusterView, Member
 from hraft.net.addresses import url_of
 
@@ -433,7 +433,16 @@ def add(session: Session, node_id: str, raft_address: str, learner: bool) -> Non
     async def body(client: Client) -> str:
         deadline = time.monotonic() + session.timeout_seconds
         while True:
-            role = await client.add_member(node_id, raft_address, learner=learner)
+            try:
+                role = await client.add_member(node_id, raft_address, learner=learner)
+            except Unavailable as error:
+                # The client reports the response of its last attempt only as text.
+                if f"503 no connection to {raft_address}: " in str(error):
+                    advice = (
+                        f"check that the new node is running, and that {raft_address} is its Raft address, not its HTTP address"
+                    )
+                    session.fail(error, advice)
+                raise
             if learner or role == "voter" or time.monotonic() >= deadline:
                 return role
 

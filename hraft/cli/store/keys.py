@@ -11,6 +11,7 @@ import click
 import msgspec
 
 from hraft.cli.duration_options import WholeSeconds
+from hraft.cli.lease_ids import LeaseId
 from hraft.cli.printing import Printing, field, shortened, shown
 from hraft.cli.session import NO, Session, bytes_of, pass_session
 from hraft.cli.store.bulk_write import delete_in_parts
@@ -35,6 +36,15 @@ level_option = click.option(
 revision_option = click.option(
     "--revision", type=click.IntRange(min=0), help="Read the keys as they were at this revision, if it is still in the history."
 )
+
+
+class _WrittenRevision(click.IntRange):
+    """The revision of `put --if-revision`. The error for 0 names --if-absent, because 0 has that meaning in Consul."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if value == "0":
+            self.fail("no key has the revision 0; to write only if the key does not exist, pass --if-absent", param, ctx)
+        return super().convert(value, param, ctx)
 
 
 def read_input(file: IO[bytes]) -> bytes:
@@ -98,11 +108,9 @@ def get(session: Session, key: str, level: Any, revision: int | None, raw: bool,
 @click.command()
 @click.argument("key")
 @click.argument("value", required=False)
-@click.option(
-    "--lease", type=click.IntRange(min=1), help="Attach the key to this lease. The key is deleted when the lease expires."
-)
+@click.option("--lease", type=LeaseId(), help="Attach the key to this lease. The key is deleted when the lease expires.")
 @click.option("--ttl", type=WholeSeconds(min=1), help="Delete the key after this many seconds, unless it is set again.")
-@click.option("--if-revision", type=click.IntRange(min=1), help="Write only if the key was last changed at this revision.")
+@click.option("--if-revision", type=_WrittenRevision(min=1), help="Write only if the key was last changed at this revision.")
 @click.option("--if-absent", is_flag=True, help="Write only if the key does not exist.")
 @pass_session
 def put(
@@ -120,6 +128,8 @@ def put(
     if lease is not None and ttl is not None:
         raise click.UsageError("use either --lease or --ttl, not both")
     data = read_input(sys.stdin.buffer) if value is None else bytes_of(value)
+    if value is None and not data:
+        session.warn('stdin is empty, so the value is empty; if you want that, pass "" as VALUE')
 
     async def body(client: Client) -> Any:
         return await client.put(bytes_of(key), data, lease=lease, ttl_seconds=ttl, if_revision=if_revision, if_absent=if_absent)

@@ -8,19 +8,27 @@ import gzip
 import json
 import lzma
 import os
+import re
+import secrets
+import tempfile
+import tracemalloc
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import pytest
 
+from hraft import limits
+from hraft.cli.backup.backup_reading import is_stream
 from hraft.client.errors import Unavailable
 from hraft.client.results import ClusterView
 from hraft.kv.store import KeyValueStore
 from hraft.operating_system.files import posix_calls
 from hraft.raft.types import Configuration, Snapshot
+from hraft.storage.backup import BackupFile
+from hraft.storage.files import LocalFileSystem
 from hraft.storage.snapshots import encode
 from tests.cli.cli_doubles import run
-from tests.support.requirements import needs_posix
+from tests.support.requirements import needs, needs_posix
 
 SNAPSHOT = Snapshot(17, 4, Configuration(voters={"n1": "h:1"}))
 WHOLE = b"".join(encode(SNAPSHOT, "c1", KeyValueStore().snapshot()))
@@ -44,6 +52,10 @@ class BackupClient:
             write(self.data[begin : begin + 40])
         if self.error is not None:
             raise self.error
+
+
+def without_random_part(text: str) -> str:
+    return re.sub(r"\.[0-9a-f]{8}\.writing", ".writing", text)
 
 
 def test_a_whole_backup(tmp_path: Path) -> None:
@@ -102,7 +114,7 @@ def test_where_nothing_can_be_written(tmp_path: Path) -> None:
     path = str(tmp_path / "missing" / "b")
     result, _ = run(BackupClient(WHOLE), "backup", path)
     expected = f"hraft: {path}.writing: No such file or directory; create the missing directory, or use another path\n"
-    assert (5, expected) == (result.exit_code, result.stderr)
+    assert (5, expected) == (result.exit_code, without_random_part(result.stderr))
 
 
 def test_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -114,19 +126,20 @@ def test_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(posix_calls, "pwrite", pwrite)
     result, _ = run(BackupClient(WHOLE), "backup", str(tmp_path / "b"))
     expected = f"hraft: {tmp_path / 'b.writing'}: No space left on device; free disk space, or use another path\n"
-    assert (5, expected) == (result.exit_code, result.stderr)
+    assert (5, expected) == (result.exit_code, without_random_part(result.stderr))
 
 
 @needs_posix
-def test_planted_files_are_not_reused(tmp_path: Path) -> None:
+def test_planted_files_are_not_reused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another user who can write to the directory must neither read the backup nor have it overwrite another file."""
+    monkeypatch.setattr(secrets, "token_hex", lambda _: "guessed")
     (tmp_path / "precious").write_bytes(b"precious")
     (tmp_path / "b").symlink_to("precious")
-    (tmp_path / "b.writing").symlink_to("precious")
+    (tmp_path / "b.guessed.writing").symlink_to("precious")
     assert run(BackupClient(WHOLE), "backup", str(tmp_path / "b"))[0].exit_code == 0
     assert (b"precious", WHOLE) == ((tmp_path / "precious").read_bytes(), (tmp_path / "b").read_bytes())
     assert ["b", "precious"] == sorted(os.listdir(tmp_path))
-    with open(tmp_path / "b.writing", "wb") as planted:
+    with open(tmp_path / "b.guessed.writing", "wb") as planted:
         os.chmod(planted.name, 0o666)
         assert run(BackupClient(WHOLE), "backup", str(tmp_path / "b"))[0].exit_code == 0
         assert os.fstat(planted.fileno()).st_size == 0
@@ -227,3 +240,60 @@ def test_backups_that_cannot_be_restored(tmp_path: Path, data: bytes, reason: st
     assert (1, 1, ["b"]) == (result.exit_code, result.stderr.count("\n"), os.listdir(tmp_path))
     assert result.stderr.startswith(f"hraft: {tmp_path / 'b'}")
     assert reason in result.stderr
+
+
+def test_simultaneous_backups_to_one_file_both_succeed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    complete, codes = BackupFile.complete, []
+
+    def complete_after_another_backup(file: BackupFile) -> Snapshot:
+        monkeypatch.undo()
+        codes.append(run(BackupClient(WHOLE), "backup", str(tmp_path / "b"))[0].exit_code)
+        return complete(file)
+
+    monkeypatch.setattr(BackupFile, "complete", complete_after_another_backup)
+    codes.append(run(BackupClient(WHOLE), "backup", str(tmp_path / "b"))[0].exit_code)
+    assert ([0, 0], ["b"], WHOLE) == (codes, os.listdir(tmp_path), (tmp_path / "b").read_bytes())
+
+
+@needs_posix
+@pytest.mark.parametrize(("name", "warning"), [("link", "is a symbolic link"), ("b.gz", "is not compressed")])
+def test_a_misleading_name_gets_a_warning(tmp_path: Path, name: str, warning: str) -> None:
+    (tmp_path / "link").symlink_to("elsewhere")
+    result, _ = run(BackupClient(WHOLE), "backup", str(tmp_path / name))
+    assert (0, WHOLE, True) == (result.exit_code, (tmp_path / name).read_bytes(), warning in result.stderr)
+
+
+@pytest.mark.parametrize(("number", "code", "text"), [(errno.EINVAL, 0, "cannot sync directories"), (errno.EIO, 5, "unknown")])
+def test_only_a_file_system_without_directory_syncs_is_tolerated(tmp_path, monkeypatch, number, code, text) -> None:
+    def fsync_directory(*_: object) -> None:
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(LocalFileSystem, "fsync_directory", fsync_directory)
+    result, _ = run(BackupClient(WHOLE), "backup", str(tmp_path / "b"))
+    assert (code, True) == (result.exit_code, text in result.stderr)
+
+
+@needs("shm", os.access("/dev/shm", os.W_OK), "it writes to /dev/shm")
+def test_only_the_owner_can_read_a_backup_in_shared_memory() -> None:
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
+        assert 0 == run(BackupClient(WHOLE), "backup", f"{directory}/b")[0].exit_code
+        assert 0o600 == os.stat(f"{directory}/b").st_mode & 0o777
+
+
+@needs_posix
+def test_a_descriptor_is_a_stream_even_if_it_leads_to_a_regular_file(tmp_path: Path) -> None:
+    with open(tmp_path / "b", "wb") as file:
+        assert all(map(is_stream, [f"/dev/fd/{file.fileno()}", "/dev/stdout", "/dev/null"]))
+
+
+def test_a_long_line_is_not_read_into_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "ENTRY_BYTES", 4096)
+    (tmp_path / "b").write_bytes(WHOLE.partition(b"\n")[0] + b"\n" + b"x" * 8_000_000)
+    run(None, "restore", "--help")
+    tracemalloc.start()
+    try:
+        result, _ = run(None, "restore", str(tmp_path / "b"), str(tmp_path / "new"))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert (1, True) == (result.exit_code, peak_bytes < 4_000_000)

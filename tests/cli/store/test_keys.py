@@ -11,6 +11,7 @@ from hraft.cli.store.keys import read_input
 from hraft.client.results import Change, DeleteResult, Event, PutResult
 from hraft.operating_system import IS_POSIX
 from tests.cli.cli_doubles import BINARY, PAIR, DoubleClient, run
+from tests.cli.store.import_doubles import Node
 
 
 class TerminalInput(io.BytesIO):
@@ -154,3 +155,17 @@ class ListAndWatchTests(TestCase):
         self.assertEqual({"prefix": b"", "since": 6, "previous": True}, client.asked[0][2])
         self.assertEqual(2, len(run(client, "watch", "a", "--count", "1", is_json=True)[1].splitlines()))
         self.assertEqual(2, run(client, "watch")[0].exit_code)
+
+
+def test_an_empty_stdin_gets_a_warning_and_is_stored() -> None:
+    node = Node()
+    result, _ = run(node, "put", "new")
+    assert (0, {"new": ""}, True) == (result.exit_code, node.values("new"), "stdin is empty" in result.stderr)
+    assert "" == run(node, "put", "new", "")[0].stderr
+
+
+def test_the_error_for_the_revision_0_names_if_absent() -> None:
+    result, _ = run(None, "put", "a", "1", "--if-revision", "0")
+    assert (2, True) == (result.exit_code, "--if-absent" in result.stderr)
+    reply = Node().site.ask("PUT", "/v1/kv/a", b"1", "writer", **{"If-Match": '"0"'})
+    assert (400, True) == (reply.status, "if_absent" in reply.json()["detail"])

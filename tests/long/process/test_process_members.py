@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 
 from tests.slow.process.load import Load
@@ -167,3 +170,10 @@ def test_a_read_replica(cluster: ProcessCluster) -> None:
     assert {first.node_id, second.node_id} == voters(first)
     wait_until(lambda: second.ask("POST", "/v1/cluster/members/replica/promote").status == 200, "it is promoted")
     wait_until(lambda: voters(replica) == {first.node_id, second.node_id, "replica"}, "it knows that it is a voter")
+
+
+def test_the_advice_for_an_unreachable_new_member_is_about_its_address(cluster: ProcessCluster) -> None:
+    address = cluster.node("--inmem").start().wait_until_started().http_address
+    command = [sys.executable, "-m", "hraft", "-e", f"http://{address}", "--timeout", "3", "members", "add", "n2", address]
+    done = subprocess.run(command, env=cluster.environment, capture_output=True, text=True, check=False)
+    assert (3, True, False) == (done.returncode, f"{address} is its Raft address" in done.stderr, "--endpoints" in done.stderr)

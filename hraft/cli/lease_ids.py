@@ -1,0 +1,26 @@
+"""The type of a lease id on the command line."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import click
+
+from hraft.cli.session import Session
+
+
+class LeaseId(click.IntRange):
+    """A decimal lease id. An id with leading zeros gets a warning, because etcdctl prints hexadecimal ids in that form."""
+
+    def __init__(self) -> None:
+        super().__init__(min=1)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        lease = super().convert(value, param, ctx)
+        session = None if ctx is None or ctx.resilient_parsing else ctx.find_object(Session)
+        if session is not None and re.fullmatch("0[0-9]+", str(value)) and int(value, 16) != lease:
+            session.warn(
+                f"{value} is read as the decimal id {lease}; if it is a hexadecimal id from etcdctl, pass {int(value, 16)}"
+            )
+        return lease
