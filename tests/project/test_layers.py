@@ -112,8 +112,8 @@ PARTS = {
         "asyncio_client blocking_client twisted_client",
     ),
     "cli": (
-        "completion duration_options printing processes",
-        "session",
+        "completion duration_options printing",
+        "processes session",
         "lease_ids main reactor",
         "backup",
         "deployment learning locking security store",
