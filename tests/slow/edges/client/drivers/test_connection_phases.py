@@ -9,12 +9,13 @@ import socket
 import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from importlib import import_module
 
 import pytest
 import pytest_twisted
-from twisted.internet import defer, reactor
+from twisted.internet import defer, reactor, tcp
+from twisted.internet.task import deferLater
 
 from hraft import AsyncioClient, BlockingClient, Closed, LockLost, LockTimeout, OutcomeUnknown, TwistedClient
 from hraft.client.drivers import blocking
@@ -45,7 +46,7 @@ class Stall:
         self._stack, self._monkeypatch = stack, monkeypatch
         self._is_plain = self.phase != phase
         self._listener = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
-        self._origin = f"{'http' if self._is_plain else 'https'}://{HOST}:{self._listener.getsockname()[1]}"
+        self.url = f"{'http' if self._is_plain else 'https'}://{HOST}:{self._listener.getsockname()[1]}/"
         self._certificate = certificates.node(HOST)
         stack.callback(self.left.set)
         self._resolve_the_host()
@@ -103,7 +104,7 @@ class Stall:
         async def send(method, url, headers, body, timeout_seconds, scope, patience=None):
             if not is_chosen(method, url, headers) or not unused.acquire(blocking=False):
                 return await send_really(method, url, headers, body, timeout_seconds, scope, patience)
-            stream = await recording(send_really(method, f"{self._origin}/", headers, body, PATIENCE_SECONDS, scope, lambda: 0))
+            stream = await recording(send_really(method, self.url, headers, body, PATIENCE_SECONDS, scope, lambda: 0))
             read_really = stream.read
 
             async def read(timeout_seconds):
@@ -161,19 +162,22 @@ def stall(phase, monkeypatch):
 async def with_client(kind, program):
     """Run `program` with the asynchronous interface of a client of this kind."""
 
-    async def closing(client):
+    async def run(client):
         async with client:
             await program(client, client._scope.driver)
 
     options = {"cacert": certificates.ca()}
     if kind == "twisted":
-        await closing(TwistedClient(**options))
+        await run(TwistedClient(**options))
+        # An aborted TLS connection stays open until the thread of the stalled server has closed it, too.
+        while any(isinstance(each, tcp.Client) for each in reactor.getReaders()):
+            await deferLater(reactor, 0.001)
         return
     with ThreadPoolExecutor(1) as thread:  # The thread of the test has Twisted's reactor.
         if kind == "asyncio":
-            thread.submit(asyncio.run, closing(AsyncioClient(**options))).result()
+            thread.submit(asyncio.run, run(AsyncioClient(**options))).result()
         else:
-            thread.submit(blocking.run, closing(BlockingClient(**options)._wrapped)).result()
+            thread.submit(blocking.run, run(BlockingClient(**options)._wrapped)).result()
 
 
 def is_read(method, url, headers):
@@ -295,13 +299,16 @@ async def test_close_ends_a_watch(hraft_node, kind, stall, closed):
     await with_client(kind, program)
 
 
-@pytest.mark.parametrize("phase", ["lookup"])
+@PHASES
 @KINDS
+@pytest.mark.parametrize("headers", [{}, dict([OWN_CONNECTION])], ids=["call", "watch"])
 @pytest_twisted.ensureDeferred
-async def test_a_slow_lookup_is_a_timeout_of_a_request_that_was_not_sent(kind, stall):
+async def test_a_driver_reports_a_timeout_with_its_own_error(kind, stall, headers):
     async def program(client, driver):
-        with pytest.raises(NotSent, match="timeout while connecting") as caught:
-            await driver.send("GET", f"http://{HOST}:1/", {}, None, 0.01)
+        with pytest.raises(NotSent if stall.phase in BEFORE_SENDING else NoResponse) as caught:
+            stream = await driver.send("GET", stall.url, headers, None, PATIENCE_SECONDS if stall.phase == "body" else 0.05)
+            with closing(stream):
+                await stream.read(0.01)
         stall.left.set()
         assert caught.value.has_timed_out
 
