@@ -27,7 +27,13 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.append(str(ROOT))
 
 #: pytest finds the first plugin by itself where hraft is installed, but not in a checkout.
-pytest_plugins = ["hraft.testing", "tests.support.cluster_fixture", "tests.support.failures", "tests.support.requirements"]
+pytest_plugins = [
+    "hraft.testing",
+    "tests.support.cluster_fixture",
+    "tests.support.failures",
+    "tests.support.requirements",
+    "tests.support.production",
+]
 
 SCENARIO_ROW = re.compile(r"^\| ([ELDRMTSCNOX]\d+) \|", re.MULTILINE)
 

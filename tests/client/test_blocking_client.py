@@ -7,29 +7,20 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from http.client import HTTPResponse
+from urllib.parse import urlsplit
 
 import pytest
 
 from hraft import BlockingClient, Put, Refused, Unavailable, limits
 from hraft.client.drivers.blocking import _Response
 from hraft.client.routing.sessions import _Session
-from hraft.testing import NodeProcess
+from tests.support import real_node
 from tests.support.requirements import needs_posix
 
-
-@pytest.fixture(scope="module")
-def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The URL of a node that runs during the tests of this module."""
-    node = NodeProcess(tmp_path_factory.mktemp("hraft") / "node")
-    try:
-        node.start()
-        yield node.url
-    finally:
-        node.kill()
+node, endpoint = real_node.node, real_node.endpoint
 
 
 #: The server sends the signal when the client waits for the rest of a response.
@@ -175,20 +166,21 @@ def test_times_to_live_and_pages(endpoint, may_block):
 def test_slow_name_servers(endpoint, may_block, monkeypatch):
     """The deadline holds, and nothing was sent. The answer serves a later call."""
     answered, asked, resolve = threading.Event(), [], socket.getaddrinfo
+    name = urlsplit(endpoint).hostname
 
     def getaddrinfo(host, *arguments, **options):
-        if host == "localhost":
+        if host == name:
             asked.append(host)
             answered.wait()
         return resolve(host, *arguments, **options)
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-    with BlockingClient(f"localhost:{endpoint.rpartition(':')[2]}", idempotent=False) as client:
+    with BlockingClient(endpoint, idempotent=False) as client:
         with pytest.raises(Unavailable):
             client.revoke(1, within_seconds=0.1)
         answered.set()
         client.put("resolved", "")
-    assert ["localhost"] == asked
+    assert [name] == asked
 
 
 def test_a_response_whose_constructor_was_interrupted_can_be_finalized():

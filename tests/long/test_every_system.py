@@ -68,6 +68,7 @@ def test_three_nodes_count_exactly_through_a_killed_leader_a_snapshot_and_a_rest
         assert node.log_of_process().count("power failure") == (not IS_POSIX)
 
 
+@pytest.mark.not_in_production(reason="needs the process of a single node")
 def test_a_node_has_its_directory_and_its_port_for_itself_until_an_orderly_stop(hraft_node, tmp_path):
     for _ in ("in the process of the fixture", "in its own"):
         assert "in use by another process" in hraft("log", "verify", hraft_node.directory, code=5)

@@ -13,7 +13,7 @@ import pytest
 
 from hraft import BlockingClient, Increment, InvalidSettings, Unavailable
 from hraft.client.drivers import blocking as blocking_driver
-from tests.slow.edges import real_node
+from tests.support import real_node
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.usefixtures("may_block")

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -38,22 +38,14 @@ from hraft.client.drivers.blocking import BlockingDriver, run
 from hraft.client.drivers.interface import ResponseLost
 from hraft.client.drivers.tls import TlsFiles
 from hraft.client.errors import Closed
-from hraft.testing import NodeProcess
+from tests.support import real_node
 from tests.support.ports import free_ports
 from tests.support.requirements import needs, needs_linux
 
 Scenario: TypeAlias = Callable[[Client], Coroutine[Any, Any, None]]
 
 
-@pytest.fixture(scope="module")
-def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The URL of a node that runs during the tests of this module."""
-    node = NodeProcess(tmp_path_factory.mktemp("hraft") / "node")
-    try:
-        node.start()
-        yield node.url
-    finally:
-        node.kill()
+node, endpoint = real_node.node, real_node.endpoint
 
 
 def run_asyncio(endpoint: str, scenario: Scenario) -> None:
@@ -180,7 +172,7 @@ async def backup(client: Client) -> None:
     assert b"".join(pieces).endswith(b"\n")
 
 
-SCENARIOS = [keys, watching, mirroring, locking, election, backup]
+SCENARIOS = [keys, watching, mirroring, locking, election, pytest.param(backup, marks=pytest.mark.as_admin)]
 
 
 @pytest.mark.parametrize("run_scenario", [run_asyncio, run_blocking])
@@ -297,7 +289,9 @@ def test_closing_a_client_in_another_framework() -> None:
 def test_one_client_in_many_event_loops(endpoint: str) -> None:
     """Django and Flask run each request in an event loop of its own, and several at once. All share one session for writes."""
     client = AsyncioClient(endpoint)
-    watch = client.watch("loops/watched", since=1)
+    with ThreadPoolExecutor(1) as thread:
+        revision = thread.submit(lambda: asyncio.run(client.get_many("loops/"))).result().revision
+    watch = client.watch("loops/watched", since=revision)
 
     async def request(number: int) -> int:
         async with client.lock("loops/lock"):

@@ -101,13 +101,11 @@ def test_the_guide_for_curl_prints_what_its_comments_show(hraft_node):
         assert shown in subprocess.check_output([*shlex.split(command), "--fail"], text=True)
 
 
-def test_readme_programs(cluster: ProcessCluster) -> None:
+def test_readme_programs(hraft_node):
     """The Python example of the README runs when pasted."""
-    node = cluster.node().start().wait_until_started()
-    environment = {**cluster.environment, "HRAFT_ENDPOINTS": f"http://{node.http_address}"}
     for printed in ["50 rows\n"] * 2:
         command = [sys.executable, "-c", PROGRAM]
-        done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
         assert (done.returncode, done.stdout) == (0, printed), done.stderr
 
 
@@ -140,6 +138,7 @@ def test_the_recipe_for_feature_flags_adds_users_as_the_percentage_grows(hraft_n
     assert [0, 100, 500, 1000] == [round(len(users), -2) for users in (none, tenth, half, everyone)]
 
 
+@pytest.mark.not_in_production(reason="the page shows the revisions of a fresh store")
 def test_the_page_of_concepts_prints_what_its_comments_show(hraft_node):
     program = "\n".join(examples("concepts.md"))
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=PATIENCE_SECONDS)

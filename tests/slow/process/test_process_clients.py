@@ -33,14 +33,12 @@ def test_a_program_survives_its_leader(cluster: ProcessCluster, program: str) ->
     assert running.returncode == 0
 
 
-def test_the_program_with_a_watch(cluster: ProcessCluster) -> None:
+def test_the_program_with_a_watch(hraft_node):
     """It prints the lines that the page shows."""
-    node = cluster.node().start().wait_until_started()
-    environment = {**cluster.environment, "HRAFT_ENDPOINTS": f"http://{node.http_address}"}
     [program] = [example for example in examples("client.md") if "client.watch(" in example]
     ending = program + '        if event.kind == "delete":\n            break\n'
     command = [sys.executable, "-c", ending]
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
     assert (done.returncode, done.stdout) == (0, "put b'jobs/1' ready\ndelete b'jobs/1' None\n"), done.stderr
 
 

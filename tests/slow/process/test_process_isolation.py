@@ -219,6 +219,7 @@ def run_pytest(directory, files, *options, **variables):
     assert (done.returncode, done.stderr) == (0, ""), done.stdout
 
 
+@pytest.mark.not_in_production(reason="the inner tests reach the outer node without a login or certificates")
 def test_with_the_option_nothing_reaches_the_real_cluster_or_its_cache(real, tmp_path):
     with real.mirror("cfg/", cache=tmp_path / "real.cache"):
         pass
@@ -235,5 +236,6 @@ def test_with_the_option_and_twisted(real, tmp_path):
     run_pytest(tmp_path, {"pytest.ini": "", "test_app.py": TWISTED}, "-p", "pytest_twisted", "-o", "hraft_isolate=1", **SECRETS)
 
 
+@pytest.mark.not_in_production(reason="the inner tests reach the outer node without a login or certificates")
 def test_without_the_option_a_call_to_the_real_cluster_warns(real, tmp_path):
     run_pytest(tmp_path, {"pytest.ini": "", "test_app.py": NOT_ISOLATED})

@@ -25,6 +25,7 @@ def value_of(node: NodeProcess, key: str) -> object:
         return json.load(response)[key]
 
 
+@pytest.mark.not_in_production(reason="tests the fixture that the cluster replaces")
 def test_a_node_that_is_killed_and_started_again(hraft_node: NodeProcess) -> None:
     """It is ready when the test begins, and keeps its URL and its data."""
     urlopen(f"{hraft_node.url}/key", b'{"colour":"blue"}', timeout=60).close()

@@ -12,7 +12,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from tests.slow.edges import real_node
+from tests.support import real_node
 from tests.support.requirements import needs_posix
 
 pytestmark = pytest.mark.usefixtures("may_block")

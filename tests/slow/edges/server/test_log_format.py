@@ -7,11 +7,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import hraft
 from hraft.testing import NodeProcess
 from tests.support.requirements import needs_posix
 
 
+@pytest.mark.not_in_production(reason="needs the log of a fresh node")
 def test_the_first_start(hraft_node: NodeProcess) -> None:
     """It prints a few lines, and the last one has the URL."""
     lines = hraft_node.log_path.read_text().splitlines()
