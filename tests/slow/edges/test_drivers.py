@@ -108,14 +108,20 @@ async def watching(client: Client) -> None:
         without_block.close()
         crowded, ended = client.watch(prefix="w/crowd"), [client._caller.driver.latch() for _ in range(30)]
 
+        errors: list[Exception] = []
+
         async def put(number: int) -> None:
-            await client.put(f"w/crowd{number}", "")
+            try:
+                await client.put(f"w/crowd{number}", "")
+            except Exception as error:
+                errors.append(error)
             ended[number].set()
 
         for number in range(30):
             client._caller.driver.start(partial(put, number))
         for latch in ended:
             await latch.wait(60)
+        assert [] == errors
         assert written.revision + 1 == (await crowded.__anext__()).revision
         crowded.close()
 
