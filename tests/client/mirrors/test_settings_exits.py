@@ -1,5 +1,6 @@
 """A model that calls `sys.exit` rejects its input. A signal handler that calls `sys.exit` ends the program."""
 
+import argparse
 import dataclasses
 import signal
 import sys
@@ -84,6 +85,27 @@ def test_a_nested_validator_that_exits_rejects_the_key():
 )
 def test_a_factory_or_source_that_exits_makes_the_settings_invalid(model, key, reason):
     assert reason in str(read(model, {key: b"1"}))
+
+
+@pytest.mark.parametrize(("argument", "code"), [("--help", 0), ("--unknown", 2)])
+def test_a_model_that_parses_the_command_line_can_end_the_program(argument, code, capsys):
+    class Command(pydantic_settings.BaseSettings, cli_parse_args=[argument]):
+        workers: int = 4
+
+    with pytest.raises(SystemExit) as stop:
+        read(Command, {"workers": b"1"})
+    assert code == stop.value.code
+    assert 1 == "".join(capsys.readouterr()).count("usage:")
+
+
+def test_a_validator_that_passes_a_key_to_argparse_rejects_the_key():
+    class WithOptions(pydantic_settings.BaseSettings):
+        options: str = ""
+
+        def model_post_init(self, _):
+            argparse.ArgumentParser().parse_args(self.options.split())
+
+    assert ("web/options",) == read(WithOptions, {"options": b"--unknown"}).keys
 
 
 @pytest.fixture

@@ -8,6 +8,7 @@ exit must end the program.
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import pairwise
 from threading import current_thread, main_thread
 from traceback import walk_tb
 from types import CodeType
@@ -20,16 +21,22 @@ def without_exit(call: Callable[[], T]) -> T:
     """Return the result of `call`, which runs code of the application's model. Raise ValueError if that code exits.
 
     Signal handlers run only in the main thread. There, an exit counts as the model's only if a second call exits at the same
-    place. Otherwise SystemExit propagates.
+    place. Otherwise SystemExit propagates. It also propagates there if the command line has caused it, as `--help` does.
     """
     try:
         return call()
     except SystemExit as stop:
-        if current_thread() is main_thread() and _place_of_exit(call) != _place(stop):
+        if current_thread() is main_thread() and (_is_from_command_line(stop) or _place_of_exit(call) != _place(stop)):
             raise
         if stop.code is None or isinstance(stop.code, int):
             raise ValueError(f"the model raises {type(stop).__name__} without a message") from stop
         raise ValueError(f"the model raises {type(stop).__name__}: {stop.code}") from stop
+
+
+def _is_from_command_line(stop: SystemExit) -> bool:
+    """Return whether the exit is from the argument parser of a `BaseSettings` with `cli_parse_args`, which sees no stored key."""
+    packages = (frame.f_globals.get("__name__", "").partition(".")[0] for frame, _ in walk_tb(stop.__traceback__))
+    return ("pydantic_settings", "argparse") in pairwise(packages)
 
 
 def _place_of_exit(call: Callable[[], object]) -> list[tuple[CodeType, int]] | None:
