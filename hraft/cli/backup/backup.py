@@ -55,7 +55,8 @@ def backup(session: Session, file: str) -> None:
     The backup contains all writes that were acknowledged before the command began.
 
     The data is written to a temporary file, FILE.RANDOM.writing, verified, and then renamed. This replaces an older FILE, even if
-    it is a symbolic link. If FILE is -, the verified data is written to stdout. The backup is not compressed.
+    it is a symbolic link. A backup that is killed with SIGKILL leaves its temporary file behind, which you can delete. If FILE is
+    -, the verified data is written to stdout. The backup is not compressed.
     """
     if not is_stream(file):
         _warn_of_name(session, file)

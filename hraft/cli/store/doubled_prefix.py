@@ -54,6 +54,9 @@ class DoubledPrefix:
 
     def check_store(self) -> None:
         """Raise UsageError if --prune would delete a stored key that the file contains under its complete name."""
+        # With a prefix such as `APP_`, a file of settings may well have both `NAME` and `APP_NAME`.
+        if not self._prefix.endswith("/") and not (self._values and self._filter()):
+            return
         pruned_keys = [key for key in self._complete_keys if key not in self._values]
         if pruned_keys and (stored_keys := self._session.run(partial(keys_with_value, keys=pruned_keys))):
             raise self._refusal(min(stored_keys))
@@ -73,7 +76,8 @@ class DoubledPrefix:
         advice = "To only update the keys, omit --prefix and --prune. To prune, remove the prefix from the keys of the file"
         program = self._filter()
         if program is None:
-            return click.UsageError(f"{problem}. {advice}, as `hraft export --prefix` does")
+            way_out = f"If the doubled name is intended, first delete {quoted(key)} with `hraft del`"
+            return click.UsageError(f"{problem}. {advice}, as `hraft export --prefix` does. {way_out}")
         # jq would damage a key that is not UTF-8.
         if any(key.decode("utf-8", "replace").encode() != key for key in self._complete_keys):
             return click.UsageError(f"{problem}. {advice}")

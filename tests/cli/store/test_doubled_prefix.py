@@ -57,3 +57,10 @@ def test_a_folder_may_have_the_name_of_the_prefix(document, expected) -> None:
     node = stored_node()
     result, _ = node.imports(document, *PRUNE)
     assert (0, expected, False) == (result.exit_code, node.values("web/"), "doubled" in result.stderr)
+
+
+def test_a_name_may_begin_with_a_prefix_that_is_no_folder() -> None:
+    node = Node()
+    node.set({"APP_NAME": "1", "APP_APP_NAME": "2"})
+    result, _ = node.imports({"APP_NAME": "3"}, "--prefix", "APP_", "--prune")
+    assert (0, {"APP_APP_NAME": "3"}) == (result.exit_code, node.values("APP_"))
