@@ -127,7 +127,10 @@ class Child:
         """Kill the command and, on Linux, its descendants immediately, because another client may already hold the lock."""
         self.is_lost = True
         if self._kill_at_seconds is None:
-            for pid in processes.parents_of_protected():
+            parent_pids = processes.parents_of_protected()
+            # Kill the other processes first. A script would otherwise start its next step when its protected job has ended.
+            self._signal_all(signal.SIGKILL, parent_pids)
+            for pid in parent_pids:
                 processes.send_signal(pid, signal.SIGTERM)
                 processes.send_signal(pid, signal.SIGCONT)
             self._begin_relay()

@@ -80,6 +80,16 @@ def test_only_the_parent_of_a_protected_process_outlives_a_lost_lock_for_a_momen
     assert {SCRIPT: 0.0, SUDO: 0.5} == killed_at
 
 
+@needs_posix
+def test_a_script_is_killed_before_its_protected_job_can_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The script would otherwise start its next step without the lock."""
+    _, child, _ = child_with_protected_process(monkeypatch, 15.0)
+    signals = []
+    monkeypatch.setattr(processes, "send_signal", lambda *sent: signals.append(sent))
+    child.lose()
+    assert [(SCRIPT, signal.SIGKILL), (SUDO, signal.SIGTERM)] == signals[:2]
+
+
 def child_with_protected_process(monkeypatch: pytest.MonkeyPatch, ttl_seconds: float) -> tuple[Clock, locks.Child, dict]:
     """Return a clock, a command whose lease is never renewed, and the time of the first SIGKILL for each process."""
     clock, killed_at = Clock(), {}
