@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
-from hashlib import blake2b
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -161,16 +160,6 @@ class Response(msgspec.Struct, frozen=True, gc=False):
 
 #: The response to a write in the hraftd API: an empty body, without a Content-Type.
 DONE: Final = Response()
-
-
-def cluster_name(cluster_id: str) -> bytes:
-    """Return a short fingerprint of a cluster id. It does not reveal the id, which only authenticated clients may see.
-
-    The first half of the fingerprint is a hash of the first half of the id, and the second half is a hash of the whole id. A
-    cluster that was created from another cluster's data keeps that cluster's leases and the first half of its id, so the first
-    halves of their fingerprints are equal.
-    """
-    return b"".join(blake2b(part.encode(), digest_size=8).hexdigest().encode() for part in (cluster_id[:16], cluster_id))
 
 
 def headers_of(content_type: bytes, *more: Header, caching: Header = NO_STORE) -> tuple[Header, ...]:

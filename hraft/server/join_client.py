@@ -20,15 +20,14 @@ from twisted.logger import Logger
 
 from hraft.client.routing.caller import Caller
 from hraft.client.wire.messages import Request, problem_document
+from hraft.cluster_identity import ClusterClaim, cluster_name
 from hraft.errors import ChangeRefused, WrongPeer
-from hraft.http.messages import cluster_name
 from hraft.limits import JOIN_TIMEOUT_SECONDS
 from hraft.member_names import name_of
 from hraft.net.addresses import Address, url_of
 from hraft.net.tls import explain_error
 from hraft.server.bootstrap import Bootstrap, Decision, DiscoveryReply
 from hraft.server.split_brain_rule import has_quorum
-from hraft.web.admin.cluster import ClusterClaim
 
 T = TypeVar("T")
 
@@ -146,7 +145,7 @@ class JoinClient:
 
         async def ask_one(target: Address, cluster: str) -> str:
             cluster_id = await self._cluster_id_of(target)
-            if cluster_name(cluster_id).decode() != cluster:
+            if cluster_name(cluster_id) != cluster:
                 raise _TemporaryError("it belongs to another cluster now")
             self.member_id = await self._id_from(target)
             return cluster_id
@@ -169,7 +168,7 @@ class JoinClient:
             return
 
         async def attempt() -> None:
-            claims, own_cluster = await self._all_claims(), cluster_name(cluster_id).decode()
+            claims, own_cluster = await self._all_claims(), cluster_name(cluster_id)
             if own_targets := [target for target, claim in claims.items() if claim.cluster == own_cluster]:
                 self._prefer(own_targets)
                 return
@@ -194,7 +193,7 @@ class JoinClient:
             status = await self._status_of(target)
             cluster_id, leader = status.body.get("cluster_id"), _member(status.body.get("leader"))
             if status.code == 200 and isinstance(cluster_id, str) and cluster_id:
-                return ClusterClaim(cluster_name(cluster_id).decode(), has_leader=leader is not None)
+                return ClusterClaim(cluster_name(cluster_id), has_leader=leader is not None)
             _check_login(target, status)
             if status.code == 200:
                 self._answers[str(target)] = _NOT_A_NODE
@@ -285,7 +284,7 @@ class JoinClient:
         # A member without an X-Hraft-Cluster header runs hraft 0.1. Ask it for its cluster id, with credentials, and compute the
         # header's value from that id.
         if not cluster and answer.body.get("is_member") is True and (cluster_id := await self.cluster_id_at(target)):
-            cluster = cluster_name(cluster_id).decode()
+            cluster = cluster_name(cluster_id)
         if not cluster:
             return None
         with suppress(_TemporaryError):
@@ -350,7 +349,7 @@ class JoinClient:
             status = await self._status_of(target)
             # Treat a rejected login as fatal only if the target may belong to this cluster. A node of another cluster may reject
             # the credentials as well, and that must not abort the startup.
-            if status.cluster in ("", cluster_name(cluster_id).decode()):
+            if status.cluster in ("", cluster_name(cluster_id)):
                 _check_login(target, status)
             if status.body.get("cluster_id") != cluster_id:
                 raise _TemporaryError("it belongs to another cluster" if status.code == 200 else status.reason)

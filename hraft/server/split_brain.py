@@ -27,8 +27,8 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from hraft.cluster_identity import ClusterClaim, cluster_name
 from hraft.errors import PeerUnreachable
-from hraft.http.messages import cluster_name
 from hraft.net.addresses import Address
 from hraft.node import NodeService
 from hraft.node.health import SPLIT_BRAIN, Alarm
@@ -37,7 +37,6 @@ from hraft.peers.commands import UNSUPPORTED_REQUEST
 from hraft.peers.interface import ServingState, ShareSightings, Transport
 from hraft.server.restored_cluster import RestoredCluster
 from hraft.server.split_brain_rule import Action, action_for, has_quorum, is_other_cluster, is_related, is_sole_voter
-from hraft.web.admin.cluster import ClusterClaim
 
 if TYPE_CHECKING:
     from hraft.server.join_client import JoinClient
@@ -108,7 +107,7 @@ class SplitBrainMonitor:
         self._paused = paused
         self._shut_down = shut_down
         self._pause = node._pause
-        self._cluster = cluster_name(node.cluster_id).decode()
+        self._cluster = cluster_name(node.cluster_id)
         self._life = uuid4().hex
         self._first_index = node.status().first_index
         self._connect_deadline = clock.seconds() + CONNECT_SECONDS

@@ -22,8 +22,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from enum import IntEnum
 
-from hraft.client.routing.clusters import has_same_ids
-from hraft.web.admin.cluster import ClusterClaim
+from hraft.cluster_identity import ClusterClaim, has_same_ids
 
 
 class Action(IntEnum):

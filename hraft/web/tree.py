@@ -10,13 +10,14 @@ from types import MappingProxyType
 from typing import Any
 
 from hraft import limits
+from hraft.cluster_identity import ClusterClaim
 from hraft.http.admission import Admission
 from hraft.http.http2 import Application
 from hraft.http.site import HttpSite
 from hraft.metrics import DiskCounters
 from hraft.node import NodeService
 from hraft.web.access_log import Observer
-from hraft.web.admin.cluster import ClusterApi, ClusterClaim, MemberApi
+from hraft.web.admin.cluster import ClusterApi, MemberApi
 from hraft.web.admin.health import HealthApi
 from hraft.web.admin.prometheus import Certificate, MetricsApi, Peers, Sources, Stalls
 from hraft.web.admin.revision import RevisionApi

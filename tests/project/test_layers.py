@@ -14,7 +14,17 @@ from tests.project.syntax_trees import parsed, statements_in
 from tests.support.paths import ROOT
 
 #: What every package may import.
-BASE = ("old_names", "errors", "limits", "feature_level", "durations", "member_names", "lock_keys", "operating_system")
+BASE = (
+    "old_names",
+    "errors",
+    "limits",
+    "feature_level",
+    "durations",
+    "member_names",
+    "cluster_identity",
+    "lock_keys",
+    "operating_system",
+)
 #: The layers of docs/architecture.md from the bottom up: a package or module, and the packages and modules that it may import.
 MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "__init__": (),
@@ -24,6 +34,7 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "feature_level": (),
     "durations": (),
     "member_names": (),
+    "cluster_identity": (),
     "lock_keys": (),
     "operating_system": ("errors",),
     "metrics": (),

@@ -24,8 +24,8 @@ from hraft.client.drivers.twisted import TwistedDriver
 from hraft.client.routing.caller import Caller
 from hraft.client.routing.endpoints import EndpointList
 from hraft.client.routing.timeouts import Timeouts
+from hraft.cluster_identity import ClusterClaim, cluster_name
 from hraft.errors import ChangeRefused, WrongPeer
-from hraft.http.messages import cluster_name
 from hraft.net.addresses import Address, parse_target
 from hraft.net.sockets import http_hint
 from hraft.server.join_client import (
@@ -38,7 +38,6 @@ from hraft.server.join_client import (
     ReportedMembers,
     ask_over_http,
 )
-from hraft.web.admin.cluster import ClusterClaim
 
 N0, N1 = Address("n0", 11000), Address("n1", 11000)
 REFUSED = ConnectionRefusedError("Connection was refused by other side.")
@@ -75,7 +74,7 @@ class JoinClientTests(SynchronousTestCase):
         for answer, expected in (
             (JoinResponse(200, {"is_member": True}, "name"), ClusterClaim("name")),
             (JoinResponse(503, {"code": "too_many_connections"}, "name"), ClusterClaim("name")),
-            (JoinResponse(200, {"is_member": True}), ClusterClaim(cluster_name("c").decode())),
+            (JoinResponse(200, {"is_member": True}), ClusterClaim(cluster_name("c"))),
             (JoinResponse(503, {"code": "stopping"}, "name"), None),
             (JoinResponse(200, {"is_member": False}), None),
             (JoinResponse(200, {"claim": {"cluster": 1}}), None),
@@ -95,7 +94,7 @@ class JoinClientTests(SynchronousTestCase):
 
     def member_at(self, target: Address, cluster_id: str = "c", **claim: Any) -> None:
         """Let a member of this cluster respond at an address."""
-        name = cluster_name(cluster_id).decode()
+        name = cluster_name(cluster_id)
         self.answers[target, "/v1/discovery"] = [JoinResponse(200, {"claim": {"cluster": name, **claim}}, name)]
         self.answers[target, "/status"] = [
             JoinResponse(200, {"cluster_id": cluster_id, "leader": {"id": "n", "address": "n:1"}}, name)

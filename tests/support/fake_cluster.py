@@ -285,8 +285,10 @@ class FakeCluster:
         if received.node in self.down or received.node not in self.nodes:
             return fail(ConnectError(string="refused"))
         if received.path == "/v1/discovery" and received.node not in self.stopped:
-            claim = {"has_leader": self.leader is not None, **self.claims.get(received.node, {})}
-            return succeed(Response(200, {"claim": claim}, self._cluster_header(received)))
+            headers = self._cluster_header(received)
+            cluster = next(iter(headers.values()), "")
+            claim = {"cluster": cluster, "has_leader": self.leader is not None, **self.claims.get(received.node, {})}
+            return succeed(Response(200, {"claim": claim}, headers))
         is_on_the_side, self._is_on_the_side = self._is_on_the_side, False
         if is_on_the_side or received.path in ("/livez", "/readyz/quorum"):
             if received.node in self.stopped:

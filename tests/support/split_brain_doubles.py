@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from hraft.client.errors import Unavailable
 from hraft.client.results import ClusterView
 from hraft.client.wire.messages import Request, Response, check_success
-from hraft.http.messages import cluster_name
+from hraft.cluster_identity import cluster_name
 from hraft.net.addresses import place_of, url_of
 from hraft.node.health import ADVICE
 from tests.cli.cli_doubles import DoubleCaller
@@ -80,7 +80,7 @@ class Machines:
             if sees:
                 document["alarms"] = [alarm("split_brain", name, f"another cluster responds at {address_of(sees.split()[0])}")]
             claim = {
-                "cluster": cluster_name(cluster_id).decode(),
+                "cluster": cluster_name(cluster_id),
                 "life": f"life of {name}",
                 "voters_count": len(voters),
                 "is_voter": True,
@@ -108,7 +108,7 @@ class Machines:
         node = self.nodes.get(place_of(url))
         if node is None or url.startswith("https:") != node.status["http_address"].startswith("https:"):
             raise Unavailable(f"{url}: connection refused")
-        headers = {"x-hraft-cluster": cluster_name(node.view.cluster_id).decode()}
+        headers = {"x-hraft-cluster": cluster_name(node.view.cluster_id)}
         if path == "/v1/discovery":
             document = {"node_id": node.status["me"]["id"], **({} if node.claim is None else {"claim": node.claim})}
         elif node.requires_login and not (has_credentials and node.accepts_credentials):

@@ -29,8 +29,8 @@ from hraft.client.client import Client
 from hraft.client.drivers.twisted import TwistedDriver, pooled_http_client
 from hraft.client.errors import ClientError
 from hraft.client.isolation import tls_files
+from hraft.cluster_identity import cluster_name
 from hraft.errors import HraftError
-from hraft.http.messages import cluster_name
 from tests.support.machines import HTTP_PORT, RAFT_PORT, Network, cluster_in
 
 #: What a directory contains: the newest backup, an older backup, the result of `hraft recover`, a copy of the first node's new
@@ -188,7 +188,7 @@ class Run:
         node = process.service.node if process is not None and process.is_running else None
         if node is None or node.has_empty_log:
             return None
-        name = cluster_name(node.cluster_id).decode()
+        name = cluster_name(node.cluster_id)
         return f"{name} at {number}" if self._case.directories[number] == COPIED else name
 
     def clusters(self):

@@ -32,12 +32,12 @@ from hraft.client.mirrors import open_mirrors
 from hraft.client.mirrors.cache import Cache, Pairs, Position, State, name_of
 from hraft.client.mirrors.change_queue import ChangeQueue
 from hraft.client.results import Change, Event, Page
-from hraft.client.routing.clusters import has_same_ids
 from hraft.client.routing.scope import CLIENT_REFUSED_SECONDS, RELEASED, Scope
 from hraft.client.transactions import to_bytes
 from hraft.client.watch_stream import WatchStream
 from hraft.client.wire.encoding import Pair, prefix_query, query_of, read_page
 from hraft.client.wire.messages import Request, error_from
+from hraft.cluster_identity import has_same_ids
 
 if TYPE_CHECKING:
     from typing_extensions import Self

@@ -16,7 +16,7 @@ from hraft.client.mirrors.change_queue import merged
 from hraft.client.mirrors.settings import SettingsReader
 from hraft.client.mirrors.synchronizer import NOT_BEGUN, OnChange, Synchronizer, difference
 from hraft.client.results import Event
-from hraft.client.routing.clusters import has_same_ids
+from hraft.cluster_identity import has_same_ids
 
 if TYPE_CHECKING:
     from typing_extensions import Self

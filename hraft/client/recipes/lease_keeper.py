@@ -19,12 +19,12 @@ from hraft.client.calls import Calls, ScopedCalls
 from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import ClientError, LeaseLost, LeaseNotFound, Refused
 from hraft.client.routing.callbacks import call_back, finish_callback, log_failure
-from hraft.client.routing.clusters import has_same_ids
 from hraft.client.routing.outcomes import decode_write
 from hraft.client.routing.scope import ABANDONED, CLIENT_REFUSED_SECONDS, DROPPED, RELEASED, Scope
 from hraft.client.transactions import Ttl, to_seconds
 from hraft.client.wire.encoding import read_lease
 from hraft.client.wire.messages import Request
+from hraft.cluster_identity import has_same_ids
 
 #: How long `revoke` waits for the cluster by default. After that, it returns, and the revocation is retried in the background.
 _REVOKE_TIMEOUT_SECONDS = 2.0

@@ -21,7 +21,8 @@ from hraft.client.drivers.interface import Latch, NoResponse, NoThread
 from hraft.client.errors import BadResponse
 from hraft.client.routing.endpoints import CLIENT_MEMBER_CHECK_SECONDS, EndpointList
 from hraft.client.routing.scope import Scope
-from hraft.client.wire.messages import Response, problem_document
+from hraft.client.wire.messages import Response
+from hraft.cluster_identity import read_claim
 
 
 class ClusterLoss:
@@ -77,10 +78,10 @@ class ClusterLoss:
 
 def _has_majority(response: Response, cluster: str | None) -> bool:
     """Return whether a /v1/discovery response comes from `cluster`, and reports a leader or a majority to elect one."""
-    claim = problem_document(response).get("claim")
-    if response.cluster != cluster or not isinstance(claim, dict):
+    claim = read_claim(response.body, response.cluster)
+    if response.cluster != cluster or claim is None:
         return False
     # A node that is paused and not serving does not count. Typically, it has started with old data, and is waiting because
     # another cluster has replaced its cluster.
-    is_waiting = claim.get("is_paused") and not claim.get("is_serving")
-    return bool(claim.get("has_leader") or claim.get("has_majority")) and not is_waiting
+    is_waiting = claim.is_paused and not claim.is_serving
+    return bool(claim.has_leader or claim.has_majority) and not is_waiting

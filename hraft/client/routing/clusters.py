@@ -16,15 +16,6 @@ WRONG_CLUSTER = "wrong_cluster"
 SPLIT_BRAIN = "split_brain"
 
 
-def has_same_ids(cluster: str | None, other: str | None) -> bool:
-    """Return whether the lease ids, session ids and revisions of one cluster are valid in the other cluster.
-
-    This is the case if both stem from the same data, as after `hraft restore`. None stands for an unknown cluster, and matches
-    any cluster.
-    """
-    return cluster is None or other is None or cluster[:16] == other[:16]
-
-
 def has_ids(request: Request) -> bool:
     """Return whether a write appears to contain a lease id, a session id or a revision, which tie it to its cluster."""
     if any(name in (IDEMPOTENCY_KEY, "If-Match") for name, _ in request.headers) or "lease=" in request.query:

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import re
 
-from hraft.client.routing.clusters import has_same_ids
 from hraft.client.wire.messages import Request, Response, revision_of
+from hraft.cluster_identity import has_same_ids
 
 #: A successful write to a path with one of these prefixes always changes a key.
 _KEY_PATHS = ("/v1/kv/", "/v1/increment/")

@@ -22,11 +22,12 @@ from hraft import limits
 from hraft.client.drivers.interface import Latch
 from hraft.client.errors import ClientError, LeaseNotFound, OutcomeUnknown, Unavailable
 from hraft.client.routing.caller import Caller
-from hraft.client.routing.clusters import WRONG_CLUSTER, has_ids, has_same_ids
+from hraft.client.routing.clusters import WRONG_CLUSTER, has_ids
 from hraft.client.routing.outcomes import is_foreign_response, is_result_of_all_attempts
 from hraft.client.routing.scope import Scope
 from hraft.client.wire.encoding import read_session
 from hraft.client.wire.messages import IDEMPOTENCY_KEY, Request, Response, error_from, problem_document
+from hraft.cluster_identity import has_same_ids
 
 #: A write fails after this many consecutive sessions have expired before it could be executed. That normally means that the
 #: cluster has more clients than it can keep sessions for.

@@ -10,6 +10,7 @@ from klein import Klein
 
 from hraft import __version__
 from hraft.auth.logins import Logins
+from hraft.cluster_identity import ClusterClaim
 from hraft.http.messages import DONE, JSON, Request, Response, go_json, headers_of
 from hraft.kv.store import KeyValueStore
 from hraft.member_names import name_of
@@ -313,42 +314,6 @@ def _members(addresses: Mapping[str, str]) -> list[dict[str, str]]:
 
 
 _JSON = headers_of(JSON)
-
-
-class ClusterClaim(msgspec.Struct, frozen=True):
-    """A node's description of its cluster, which other nodes use to detect a split brain.
-
-    Clusters are identified by their fingerprints, as in the X-Hraft-Cluster header.
-    """
-
-    # `hraft.server.split_brain_rule` explains how these fields are used. A node of an earlier release omits some or all of the
-    # fields, so the defaults apply to it. The defaults are chosen so that the data of such a node is never discarded.
-
-    cluster: str
-    #: A random id of the node's process. Empty if the node reported only its cluster fingerprint, as hraft 0.5 and earlier do.
-    life: str = ""
-    voters_count: int = 0
-    is_voter: bool = False
-    has_leader: bool = True
-    #: Whether the cluster has served clients since this process started. Stays true while the node is paused.
-    is_serving: bool = True
-    #: The number of log entries, counted from the first index that the log had when the process started, or 0 if the node is not
-    #: a voter. Only nodes that run hraft 0.6 read this field.
-    entries_count: int = 0
-    #: The index of the last log entry. Only nodes that run hraft 0.6 read this field.
-    last_index: int = 0
-    #: The fingerprints of the other clusters that this cluster's members have found at their --join addresses.
-    rivals: list[str] = []
-    #: Whether the node is connected to a majority of the voters, so that a leader can be elected soon.
-    has_majority: bool = False
-    #: False for a restored node that no client has written to, and that no other node has joined.
-    is_used: bool = True
-    #: Whether the cluster was created by a restore or a recovery.
-    is_restored: bool = False
-    #: Whether the node refuses clients, normally because it has detected a split brain.
-    is_paused: bool = False
-    #: The --join addresses at which this cluster's members have found other clusters.
-    other_addresses: list[str] = []
 
 
 class DiscoveryDocument(msgspec.Struct):

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from hraft.cli.backup import recovery
 from hraft.cli.backup.data_directory import State, read_contents, state_at
 from hraft.cli.backup.recovery import NEW_CLUSTER_GAP_COUNT, create_cluster
+from hraft.cluster_identity import cluster_name
 from hraft.errors import DirectoryUnusable
-from hraft.http.messages import cluster_name
 from hraft.kv.commands import Once, Set, encode_command
 from hraft.kv.results import NotDone
 from hraft.kv.store import KeyValueStore
