@@ -81,6 +81,7 @@ nav:
       - Options and variables: options.md
       - HTTP API: http-api.md
       - Errors and alarms: errors.md
+      - Split brain in detail: split-brain.md
       - Metrics: metrics.md
       - Performance: performance.md
   - Contributing:
