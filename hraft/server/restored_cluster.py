@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from hraft.cluster_identity import ClusterClaim, cluster_name
 from hraft.errors import BadCommand
 from hraft.kv.commands import AdvanceTime, ExpireLeases, decode_command
 from hraft.kv.store import KeyValueStore
 from hraft.node import NodeService
+from hraft.storage.directory import RestoreRecord
 from hraft.storage.storage import PAST_TIME_INDEX
 
 
@@ -20,14 +22,27 @@ class RestoredCluster:
     have no writes to lose, and may be discarded.
     """
 
-    def __init__(self, node: NodeService, restored_index: int | None, has_directory: bool) -> None:
-        """`restored_index` is the index of the last log entry that the restore wrote, or None if this node was not restored."""
+    def __init__(self, node: NodeService, record: RestoreRecord | None, has_directory: bool) -> None:
+        """`record` is None unless a restore or a recovery has created the directory of this node."""
         self._node = node
-        self._has_record = restored_index is not None
+        self._has_record = record is not None
         self._has_directory = has_directory
         #: The log index up to which the log is known to contain no client write since the restore. None if the cluster counts as
         #: used.
-        self._unused_index = restored_index
+        self._unused_index = None if record is None else record.last_index
+        #: The fingerprint of the cluster from which `hraft recover` has created this node's directory, or an empty string.
+        self.recovered_from = ""
+        #: The Unix time of the restore or recovery, if this node has a record of it or another member has reported it.
+        self.restored_at_seconds: int | None = None
+        if record is not None and record.recovered_from:
+            self.recovered_from = cluster_name(record.recovered_from)
+        if record is not None and isinstance(record.restored_at_seconds, int):
+            self.restored_at_seconds = record.restored_at_seconds
+
+    def learn_from(self, member: ClusterClaim) -> None:
+        """Take the time of the restore from the claim of another member, because only the restored node has a record of it."""
+        if self.restored_at_seconds is None:
+            self.restored_at_seconds = member.restored_at_seconds
 
     def is_restored(self) -> bool:
         """Return whether the cluster comes from a restore or a recovery. The result is used only in reports to the operator."""

@@ -11,6 +11,9 @@ serving clients) together.
 A member reports whether it is serving clients, both in its response to the sightings and in its claim. During a rolling restart,
 either report tells a restarted node that its cluster is already serving. A claim counts for this only if it comes from a voter.
 
+When a pause ends, the other cluster has disappeared, but its directories may have the only copy of some writes. So each member
+remembers the addresses of that cluster, and reports them in its claim until members of its own cluster respond there.
+
 A node acts only on addresses from the members' command lines, so a request from an outsider cannot stop it.
 """
 
@@ -28,8 +31,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hraft.cluster_identity import ClusterClaim, cluster_name
-from hraft.errors import PeerUnreachable
-from hraft.net.addresses import Address
+from hraft.errors import BadAddress, PeerUnreachable
+from hraft.net.addresses import Address, parse_target
 from hraft.node import NodeService
 from hraft.node.health import SPLIT_BRAIN, Alarm
 from hraft.node.pause import STOPPING
@@ -90,10 +93,13 @@ class SplitBrainMonitor:
         node: NodeService,
         transport: Transport,
         restored: RestoredCluster,
+        new_client: Callable[[tuple[Address, ...]], JoinClient],
         paused: Callable[[], None],
         shut_down: Callable[[str, str | None], None],
     ) -> None:
         """Create a monitor. The node serves no clients until `start` has been called and the first check allows it.
+
+        `new_client(targets)` is called at most once, if a node without --join must poll an address from another member's --join.
 
         `paused()` is called when a pause begins, that is, when the node starts to refuse clients because of another cluster.
 
@@ -104,6 +110,8 @@ class SplitBrainMonitor:
         self._node = node
         self._transport = transport
         self._restored = restored
+        self._new_client = new_client
+        self._client: JoinClient | None = None
         self._paused = paused
         self._shut_down = shut_down
         self._pause = node._pause
@@ -120,6 +128,12 @@ class SplitBrainMonitor:
         self._shared_sightings: dict[str, tuple[list[Sighting], float]] = {}
         #: The members that have not yet responded to this node's last `ShareSightings` request.
         self._asked_members: set[str] = set()
+        #: The addresses at which a cluster from the same data has responded during the current pause.
+        self._pause_addresses: set[str] = set()
+        #: The same for the pauses that have ended. See `ClusterClaim.former_other_addresses`.
+        self._former_addresses: set[str] = set()
+        #: The addresses that a coroutine is polling.
+        self._polled_addresses: set[str] = set()
         self._polling: list[Deferred[None]] = []
         self._timer: IDelayedCall | None = None
         self._pause.postpone_decision()
@@ -132,11 +146,13 @@ class SplitBrainMonitor:
         counts as serving clients already.
         """
         self._is_running = True
+        self._client = client
         self._has_served = is_serving
         self._unpolled = set() if client is None else set(client.targets)
         self._tick()
         if client is not None:
             for target in dict.fromkeys(client.targets):
+                self._polled_addresses.add(str(target))
                 self._polling.append(Deferred.fromCoroutine(self._poll(client, target)).addErrback(self._failed))
 
     def stop(self) -> None:
@@ -168,8 +184,11 @@ class SplitBrainMonitor:
             has_majority=2 * len(node.unreachable_voters()) < len(voters),
             is_used=self._restored.is_used(),
             is_restored=self._restored.is_restored(),
+            recovered_from=self._restored.recovered_from,
+            restored_at_seconds=self._restored.restored_at_seconds,
             is_paused=bool(self._pause.reason) and not self._pause.is_undecided,
             other_addresses=sorted({each.address for each in sightings}),
+            former_other_addresses=sorted(self._former_addresses),
         )
 
     def _is_serving(self) -> bool:
@@ -199,6 +218,8 @@ class SplitBrainMonitor:
                 last_sighting = self._own_sightings[target] = await self._sighting(client, target, claim, last_sighting)
             else:
                 self._own_sightings.pop(target, None)
+                if claim is not None:
+                    self._own_cluster_responded(str(target), claim)
                 if claim is not None and claim.life != self._life:
                     interval_seconds = MEMBER_POLL_INTERVAL_SECONDS
                     if claim.is_voter and claim.is_serving and not self._has_served:
@@ -216,6 +237,36 @@ class SplitBrainMonitor:
                 self._share()
                 self._apply_rule()
             await deferLater(self._clock, interval_seconds)
+
+    def _own_cluster_responded(self, address: str, claim: ClusterClaim) -> None:
+        self._restored.learn_from(claim)
+        # A node that is still waiting to be admitted has no log, so it reports no voters. hraft 0.5 reports neither field.
+        if claim.voters_count > 0 or not claim.life:
+            self._pause_addresses.discard(address)
+            self._former_addresses.discard(address)
+
+    def _remember_pause_addresses(self) -> None:
+        """Keep the addresses of the other cluster after a pause, and poll those that only another member has in --join."""
+        addresses, self._pause_addresses = self._pause_addresses, set()
+        self._former_addresses |= addresses
+        for address in sorted(addresses - self._polled_addresses):
+            self._polling.append(Deferred.fromCoroutine(self._poll_former_address(address)).addErrback(self._failed))
+
+    async def _poll_former_address(self, address: str) -> None:
+        """Poll an address from another member's --join until a member responds there. These polls create no sightings."""
+        try:
+            target = parse_target(address)
+        except BadAddress:  # A later release may accept more forms.
+            return
+        if self._client is None:
+            self._client = self._new_client((target,))
+        self._polled_addresses.add(address)
+        while address in self._former_addresses:
+            await deferLater(self._clock, MEMBER_POLL_INTERVAL_SECONDS)
+            claim = await self._client.claim_of(target)
+            if claim is not None and not self._is_other_cluster(claim):
+                self._own_cluster_responded(address, claim)
+        self._polled_addresses.discard(address)
 
     def _is_other_cluster(self, claim: ClusterClaim) -> bool:
         if claim.cluster == self._cluster and claim.voters_count != 1:
@@ -361,8 +412,10 @@ class SplitBrainMonitor:
         if other is None or not is_paused:
             if was_paused:
                 _log.info("{node}: serving clients, because no other cluster prevents that any more", node=node.node_id)
+                self._remember_pause_addresses()
             self._pause.decide("")
             return
+        self._pause_addresses.update(each.address for each in self._sightings() if is_related(own, each.claim))
         reason = (
             f"split brain: another cluster responds at {other.address}, so this node serves no clients until one of the two "
             f"clusters is stopped; run `hraft doctor`, and see {MANUAL}"

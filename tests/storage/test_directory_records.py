@@ -1,12 +1,14 @@
 """The records of a data directory about a restore, a shutdown for another cluster, and an unfinished join."""
 
+import os
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from hraft.errors import DirectoryUnusable
 from hraft.raft.node import bootstrap_save
-from hraft.storage.directory import DataDirectory, Identity, write_restored
+from hraft.storage.directory import DataDirectory, Identity, RestoreRecord, write_restored
 from hraft.storage.files import LocalFileSystem
 from hraft.storage.storage import Storage
 
@@ -19,11 +21,28 @@ def directory(tmp_path):
         yield made
 
 
-@pytest.mark.parametrize(("cluster_id", "expected"), [("c1", 7), ("other", None)])
+@pytest.mark.parametrize(("cluster_id", "expected"), [("c1", RestoreRecord("c1", 7, "c0", 9)), ("other", None)])
 def test_a_restore_only_counts_for_its_own_cluster(directory, cluster_id, expected):
-    assert directory.restored_index is None
-    write_restored(LocalFileSystem(), directory.path, cluster_id, 7)
-    assert expected == directory.restored_index
+    assert directory.restore_record is None
+    write_restored(LocalFileSystem(), directory.path, RestoreRecord(cluster_id, 7, "c0", 9))
+    assert expected == directory.restore_record
+
+
+@pytest.mark.parametrize(
+    ("fields", "written_at_seconds", "expected"),
+    [
+        pytest.param('"last_index":179800000012345', 1_798_000_002, 1_798_000_000, id="index is a time"),
+        pytest.param('"last_index":179800000012345', 1_797_990_000, None, id="clock was behind the old cluster"),
+        pytest.param('"last_index":1000004711', 1_798_000_000, None, id="clock was not set"),
+        pytest.param('"last_index":4711', 1_798_000_000, None, id="application"),
+        pytest.param('"last_index":179800000012345,"restored_at_seconds":null', 1_798_000_002, None, id="recorded as unknown"),
+    ],
+)
+def test_a_record_without_a_time_gets_it_from_its_index(directory, fields, written_at_seconds, expected):
+    path = Path(directory.path, "restored.json")
+    path.write_text(f'{{"cluster_id":"c1",{fields}}}\n')
+    os.utime(path, (written_at_seconds, written_at_seconds))
+    assert expected == directory.restore_record.restored_at_seconds
 
 
 def test_a_shutdown_for_another_cluster_is_final(directory):

@@ -31,6 +31,7 @@ from hraft.raft.types import Entry, EntryId, EntryKind, HardState, Save, Snapsho
 from hraft.storage.directory import (
     FORMATS,
     Identity,
+    RestoreRecord,
     has_data,
     is_empty,
     make_directories,
@@ -60,9 +61,7 @@ def continue_at_time(store: KeyValueStore, last_index: int, now_nanoseconds: int
     listed in docs/recovery.md#limits-of-a-restore.
     """
     time = now_nanoseconds // INDEX_NANOSECONDS
-    # A lower bound for the time at which the state was saved. If the clock is not beyond it now, the clock is behind.
-    passed_time = max(last_index, PAST_TIME_INDEX)
-    if time <= passed_time:
+    if _is_clock_behind(last_index, now_nanoseconds):
         # The clock is behind, so skip a fixed gap instead. Part of the time is added, so that two restores still get different
         # numbers. Adding the whole time would soon exhaust the numbers below 2**53.
         gap_count = NEW_CLUSTER_GAP_COUNT + time % NEW_CLUSTER_GAP_COUNT
@@ -71,9 +70,25 @@ def continue_at_time(store: KeyValueStore, last_index: int, now_nanoseconds: int
     # The revision may have been raised above the clock. In that case, keep it ahead of the clock, by a lead that is rounded up to
     # a multiple of `_LEAD_STEP_COUNT` and does not depend on the current time. The backups of a cluster, and of the clusters
     # restored from them, then normally get the same lead, so the latest restore has the highest revisions.
-    steps_count = -((passed_time - store.revision) // _LEAD_STEP_COUNT)
+    steps_count = -((_passed_time(last_index) - store.revision) // _LEAD_STEP_COUNT)
     store.continue_as_new_cluster(time + max(0, steps_count) * _LEAD_STEP_COUNT - store.revision)
     return time
+
+
+def _passed_time(last_index: int) -> int:
+    """Return a lower bound for the time at which the entry `last_index` was saved, in units of `INDEX_NANOSECONDS`."""
+    return max(last_index, PAST_TIME_INDEX)
+
+
+def _is_clock_behind(last_index: int, now_nanoseconds: int) -> bool:
+    return now_nanoseconds // INDEX_NANOSECONDS <= _passed_time(last_index)
+
+
+def _known_time_seconds(last_index: int, now_nanoseconds: int) -> int | None:
+    """Return the Unix time, or None if the old cluster's `last_index` shows that the clock is behind."""
+    if _is_clock_behind(last_index, now_nanoseconds):
+        return None
+    return now_nanoseconds // 1_000_000_000
 
 
 def create_cluster(
@@ -84,14 +99,19 @@ def create_cluster(
     node_id: str,
     raft_address: str,
     now: Callable[[], int] = time_ns,
+    is_recovery: bool = False,
 ) -> Identity:
     """Create a data directory for a new cluster with the contents of `store`, and with this node as its only voter.
 
     `last` is the last log entry that was applied to `store`. The new cluster continues with much higher indexes and revisions,
-    and `store` is modified accordingly. Raises DirectoryUnusable if `directory` already contains data.
+    and `store` is modified accordingly. `is_recovery` is true if `store` comes from a data directory, and not from a backup.
+
+    Raises DirectoryUnusable if `directory` already contains data.
     """
-    with _new_cluster(directory, old_cluster_id, node_id) as (path, identity):
-        index = continue_at_time(store, last.index, now())
+    now_nanoseconds = now()
+    at_seconds = _known_time_seconds(last.index, now_nanoseconds)
+    with _new_cluster(directory, old_cluster_id, node_id, at_seconds, is_recovery) as (path, identity):
+        index = continue_at_time(store, last.index, now_nanoseconds)
         term, voters = max(1, last.term), {node_id: raft_address}
         begin_cluster(LocalFileSystem(), path, identity.cluster_id, index, voters, store.snapshot(), term)
     return identity
@@ -108,7 +128,8 @@ def _copy_application(directory: str, contents: Contents, raft_address: str) -> 
         entry if entry.kind is EntryKind.COMMAND else new_entry(entry.index, entry.term, EntryKind.NOOP)
         for entry in contents.entries_after(snapshot)
     ]
-    with _new_cluster(directory, old.cluster_id, old.node_id) as (path, identity):
+    at_seconds = _known_time_seconds(0 if snapshot is None else snapshot.index, time_ns())
+    with _new_cluster(directory, old.cluster_id, old.node_id, at_seconds, is_recovery=True) as (path, identity):
         if snapshot is None:
             entries[:1] = bootstrap_save(old.node_id, raft_address).entries
         else:
@@ -123,14 +144,16 @@ def _copy_application(directory: str, contents: Contents, raft_address: str) -> 
 
 
 @contextmanager
-def _new_cluster(directory: str, old_cluster_id: str, node_id: str) -> Iterator[tuple[str, Identity]]:
+def _new_cluster(
+    directory: str, old_cluster_id: str, node_id: str, at_seconds: int | None, is_recovery: bool
+) -> Iterator[tuple[str, Identity]]:
     """Yield the path of an empty, locked data directory and the new node's identity. The `with` block writes the data.
 
     node.json is written after the block has ended, so no node can start with an incomplete directory. Raises DirectoryUnusable if
     the directory already contains data.
 
     The new cluster gets a new id, so that nodes of the old cluster cannot connect to it. The first half of the id is copied from
-    `old_cluster_id`, which shows clients that their leases are still valid (see `hraft.http.messages.cluster_name`).
+    `old_cluster_id`, which shows clients that their leases are still valid (see `hraft.cluster_identity.cluster_name`).
     """
     path = os.path.abspath(os.path.expanduser(directory))
     check_empty(path)
@@ -145,7 +168,9 @@ def _new_cluster(directory: str, old_cluster_id: str, node_id: str) -> Iterator[
         storage = Storage(files, path, identity.cluster_id)
         recovered = storage.recover()
         storage.close()
-        write_restored(files, path, identity.cluster_id, recovered.base.index + len(recovered.entries))
+        last_index = recovered.base.index + len(recovered.entries)
+        recovered_from = old_cluster_id if is_recovery else ""
+        write_restored(files, path, RestoreRecord(identity.cluster_id, last_index, recovered_from, at_seconds))
         write_identity(files, path, identity)
 
 
@@ -202,7 +227,9 @@ class Recovery:
         state, old = self.state, self.contents.identity
         if self.is_application:
             return _copy_application(directory, self.contents, self.raft_address)
-        return create_cluster(directory, state.store, state.last, old.cluster_id, old.node_id, self.raft_address)
+        return create_cluster(
+            directory, state.store, state.last, old.cluster_id, old.node_id, self.raft_address, is_recovery=True
+        )
 
 
 def planned_recovery(

@@ -10,6 +10,7 @@ from twisted.logger import capturedLogs
 
 from hraft.cli.backup.data_directory import diagnose_contents, read_contents
 from hraft.cli.backup.recovery import planned_recovery
+from hraft.cluster_identity import cluster_name
 from hraft.errors import DirectoryUnusable, ProposalDropped, ReadFailed
 from tests.support.machines import Network, Process
 from tests.support.start_orders import PATIENCE_SECONDS, Case, check, host_of, join, options_of, prepare, write_old_cluster
@@ -74,6 +75,10 @@ def ask(network, number, method, path, seconds=0.1):
 def alarm_of(process):
     alarm = process.service.node.alarms.get("split_brain")
     return None if alarm is None else alarm.detail
+
+
+def claim_of(network, number):
+    return ask(network, number, "GET", "/v1/discovery")[1]["claim"]
 
 
 def start_used(network, start, number, options=None):
@@ -365,6 +370,49 @@ def test_a_request_just_after_the_start_waits_for_the_first_poll(network, start)
     node.service.read().addBoth(results.append)
     assert 200 == ask(network, 0, "PUT", "/v1/kv/a", 3.1)[0]
     assert {"Applied", "KeyValueStore"} == {type(result).__name__ for result in results}
+
+
+# --- what the nodes report for `hraft doctor` -------------------------------------------------------
+
+
+@pytest.mark.parametrize("letter", ["R", "V"])
+def test_all_members_report_the_time_of_the_restore(network, start, old, tmp_path, letter):
+    start(0, letter)
+    start(1)
+    network.run(PATIENCE_SECONDS)
+    record = json.loads((tmp_path / "0" / "restored.json").read_text())
+    assert [record["last_index"] // 100_000] * 2 == [claim_of(network, number)["restored_at_seconds"] for number in (0, 1)]
+    old_cluster = cluster_name(json.loads((old / "0" / "node.json").read_text())["cluster_id"])
+    assert {"R": "", "V": old_cluster}[letter] == claim_of(network, 0)["recovered_from"]
+
+
+@pytest.mark.parametrize("options", [join(0), join(1), []], ids=["in --join", "in another --join", "without --join"])
+def test_the_address_of_the_other_cluster_is_reported_until_a_member_responds_there(network, start, tmp_path, options):
+    def former_addresses():
+        network.run(PATIENCE_SECONDS)
+        return [claim_of(network, number)["former_other_addresses"] for number in (1, 2)]
+
+    cut(network, 0, 1)
+    cut(network, 0, 2)
+    production = start(1, "o")
+    start(2, "o", options)
+    restored = start_used(network, start, 0)
+    network.run(3.0)
+    network.cuts.clear()
+    assert [[], []] == former_addresses()
+    restored.kill()
+    assert [["10.0.0.1:11000"]] * 2 == former_addresses()
+
+    (tmp_path / "0").rename(tmp_path / "kept")
+    refused = start(0)
+    assert [["10.0.0.1:11000"]] * 2 == former_addresses()
+    refused.kill()
+    shutil.rmtree(tmp_path / "0")
+    assert 200 == ask(network, 1, "DELETE", "/v1/cluster/members/10.0.0.1:12000", 1.0)[0]
+    start(0, options=["--id", "new", *join(1)])
+    network.run(3.0)
+    assert [[], []] == former_addresses()
+    assert production.is_running
 
 
 # --- outdated addresses -----------------------------------------------------------------------------
