@@ -10,6 +10,7 @@ import os
 import pwd
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -18,7 +19,8 @@ ACCESS_CHECK = "import pytest, hraft; open('tests/conftest.py').close()"
 
 
 def main() -> int:
-    command = [sys.executable, "-m", "pytest", *sys.argv[1:]]
+    # `python -m pytest` would import hraft from the checkout, and not the installed wheel.
+    command = [sys.executable, os.path.join(sysconfig.get_path("scripts"), "pytest"), *sys.argv[1:]]
     if os.geteuid() != 0:
         os.execv(sys.executable, command)
     with TemporaryDirectory(prefix="hraft-") as home:

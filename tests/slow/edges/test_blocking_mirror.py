@@ -120,7 +120,8 @@ def test_started_without_nodes(node, monkeypatch):
         assert [pytest.approx(0.1), 0, 0, 0] == waits
         blocking_driver.run(wait(60))
         assert {} == dict(mirror)
-        assert mirror.revision == client.get_many("late/").revision
+        with BlockingClient(node.url) as patient:
+            assert mirror.revision == patient.get_many("late/").revision
 
 
 FORKS = """
