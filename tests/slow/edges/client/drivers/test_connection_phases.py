@@ -30,6 +30,7 @@ from tests.support.requirements import needs_posix
 HOST = "stalled.test"
 HEADERS = b"HTTP/1.1 200 OK\r\nContent-Type: application/x-ndjson\r\nX-Hraft-Revision: 1\r\nTransfer-Encoding: chunked\r\n\r\n"
 BEFORE_SENDING = ["lookup", "connect", "handshake"]
+pytestmark = pytest.mark.not_in_production(reason="the proxy of these tests has its own host name and TLS")
 PHASES = pytest.mark.parametrize("phase", [*BEFORE_SENDING, "headers", "body", "plain headers", "plain body"])
 KINDS = pytest.mark.parametrize("kind", ["asyncio", "blocking", "twisted"])
 
