@@ -46,6 +46,8 @@ DATA_LOST: Final = "data_lost"
 BACKUP_FAILED: Final = "backup_failed"
 FOREIGN_MEMBER: Final = "foreign_member"
 SPLIT_BRAIN: Final = "split_brain"
+#: While a cluster is down, the other cluster of a split brain resumes serving. The restarted nodes then shut down.
+RESTART_WARNING: Final = "do not restart a node of the cluster that you want to keep, because the other cluster may take over"
 #: What the operator should do about each kind of alarm. docs/errors.md has an anchor named after each kind.
 ADVICE: Final[dict[AlarmKind, str]] = {
     DISK_FULL: "free disk space on this node, or raise its limit of open files; writes are accepted again automatically",
@@ -67,8 +69,8 @@ ADVICE: Final[dict[AlarmKind, str]] = {
         "`hraft members replace`, and start it with --join and an empty data directory"
     ),
     SPLIT_BRAIN: (
-        "run `hraft doctor` to compare the clusters. If both are meant to run, correct the addresses in --join. Otherwise, stop "
-        "all nodes of one cluster, and keep their data directories"
+        f"{RESTART_WARNING}. Run `hraft doctor`, which compares the clusters, and prints the steps to keep each of them. Keep "
+        "the data directories of all nodes. If one cluster is a staging copy, stop the copy, or correct --join on all nodes"
     ),
 }
 

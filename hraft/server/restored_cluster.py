@@ -18,8 +18,8 @@ class RestoredCluster:
     Raft log rather than from a separate flag. A write is in the log before it is acknowledged, so the result is correct after any
     crash, and also if an earlier release has run the node in the meantime.
 
-    When in doubt, the cluster counts as used. That is the safe choice, because in a split brain, an unused cluster is assumed to
-    have no writes to lose, and may be discarded.
+    When in doubt, the cluster counts as used. That is the safe choice, because an unused cluster may shut down in a split
+    brain.
     """
 
     def __init__(self, node: NodeService, record: RestoreRecord | None, has_directory: bool) -> None:
@@ -46,10 +46,12 @@ class RestoredCluster:
 
     def is_restored(self) -> bool:
         """Return whether the cluster comes from a restore or a recovery. The result is used only in reports to the operator."""
-        # Only the node that was restored has a record of the restore. The other members recognize it by the very high log
-        # indexes, which a restore derives from the current time. An in-memory cluster starts with such indexes as well, so they
-        # count only if the node has a data directory.
-        return self._has_record or (self._has_directory and self._node.status().last.index > PAST_TIME_INDEX)
+        # Only the node that was restored has a record of the restore. The other members recognize it by that node's claim, or
+        # by the very high log indexes, which a restore derives from the current time. An in-memory cluster starts with such
+        # indexes as well, so they count only if the node has a data directory.
+        if self._has_record or self.restored_at_seconds is not None:
+            return True
+        return self._has_directory and self._node.status().last.index > PAST_TIME_INDEX
 
     def is_used(self) -> bool:
         """Return False only for a restored cluster that no client has written to and no other node has joined."""

@@ -39,7 +39,16 @@ from hraft.node.pause import STOPPING
 from hraft.peers.commands import UNSUPPORTED_REQUEST
 from hraft.peers.interface import ServingState, ShareSightings, Transport
 from hraft.server.restored_cluster import RestoredCluster
-from hraft.server.split_brain_rule import Action, action_for, has_quorum, is_other_cluster, is_related, is_sole_voter
+from hraft.server.split_brain_messages import MANUAL, consequence, pause_reason, shutdown_advice
+from hraft.server.split_brain_rule import (
+    Action,
+    action_after_restart,
+    action_for,
+    has_quorum,
+    is_other_cluster,
+    is_related,
+    is_sole_voter,
+)
 
 if TYPE_CHECKING:
     from hraft.server.join_client import JoinClient
@@ -60,7 +69,6 @@ SHARED_LIFETIME_SECONDS: Final = 3.0
 CONNECT_SECONDS: Final = 2.0
 #: How often a starting node asks the other members whether they are serving clients, during the first CONNECT_SECONDS.
 CONNECT_INTERVAL_SECONDS: Final = 0.05
-MANUAL: Final = "docs/recovery.md#two-clusters"
 
 _log = Logger()
 
@@ -249,6 +257,14 @@ class SplitBrainMonitor:
         """Keep the addresses of the other cluster after a pause, and poll those that only another member has in --join."""
         addresses, self._pause_addresses = self._pause_addresses, set()
         self._former_addresses |= addresses
+        if addresses:
+            _log.warn(
+                "{node}: a split brain has ended; keep the data directories of the other cluster at {addresses}, because they "
+                "may have the only copy of some writes: {manual}",
+                node=self._node.node_id,
+                addresses=", ".join(sorted(addresses)),
+                manual=MANUAL,
+            )
         for address in sorted(addresses - self._polled_addresses):
             self._polling.append(Deferred.fromCoroutine(self._poll_former_address(address)).addErrback(self._failed))
 
@@ -380,7 +396,8 @@ class SplitBrainMonitor:
         # Ignore nodes of a cluster that comes from the same data but has no quorum. They are usually old nodes that are left over
         # after a restore.
         others = [each for each in sightings if not is_related(own, each.claim) or has_quorum(each.claim, claims)]
-        other = max(others, key=lambda each: action_for(own, each.claim), default=None)
+        # If several clusters lead to the same action, the alarm names the one that would matter most after a restart.
+        other = max(others, key=lambda each: (action_for(own, each.claim), action_after_restart(own, each.claim)), default=None)
         action = Action.SERVE if other is None else action_for(own, other.claim)
 
         # Just after startup, wait for the other members. One of them may be about to report that this cluster is serving clients,
@@ -407,7 +424,7 @@ class SplitBrainMonitor:
         if other is None:
             node.alarms.clear(SPLIT_BRAIN)
         else:
-            detail = f"{self._problem(other)}, {_consequence(own, other.claim, is_paused)}"
+            detail = f"{self._problem(other)}, {consequence(own, other.claim, is_paused)}"
             node.alarms.activate(Alarm(SPLIT_BRAIN, (node.node_id,), detail))
         if other is None or not is_paused:
             if was_paused:
@@ -416,10 +433,7 @@ class SplitBrainMonitor:
             self._pause.decide("")
             return
         self._pause_addresses.update(each.address for each in self._sightings() if is_related(own, each.claim))
-        reason = (
-            f"split brain: another cluster responds at {other.address}, so this node serves no clients until one of the two "
-            f"clusters is stopped; run `hraft doctor`, and see {MANUAL}"
-        )
+        reason = pause_reason(other.address)
         self._pause.decide(reason)
         if not was_paused:
             _log.error("{node}: {reason}", node=node.node_id, reason=reason)
@@ -434,36 +448,10 @@ class SplitBrainMonitor:
         superseded_by = None
         if is_related(own, other.claim):
             superseded_by = f"{other.description} at {other.address}"
-            advice = "both come from the same data, and only one may serve. "
-            if own.is_restored and own.is_used:
-                advice += "KEEP THIS DIRECTORY: it has the only copy of the writes since its restore or recovery. "
-            elif own.is_used:
-                advice += "Keep this directory: it may have writes that the other cluster lacks. "
-            advice += (
-                "No node will start with this directory again. To continue with its data, stop all nodes of the other cluster, "
-                "and run `hraft recover`. To join the other cluster instead, move this directory away, run `hraft members "
-                "replace` if this node was a member there, and start it with an empty data directory. For a copy that is to run "
-                f"beside the other cluster, run `hraft recover`, and remove that cluster's addresses from --join. See {MANUAL}"
-            )
-        else:
-            advice = (
-                "to continue with that cluster, correct or omit --join, or stop the other node if it was started without --join "
-                "by mistake; to join the other one, use an empty data directory and a new --id (keep the directory if clients "
-                "have written to this node)"
-            )
+        advice = shutdown_advice(own, other.claim)
         reason = (
             f"{self._problem(other)}, but the data directory of this node belongs to cluster {self._node.cluster_id}; {advice}"
         )
         self._pause.decide(f"split brain: another cluster responds at {other.address}, so this node is shutting down")
         self.stop()
         self._shut_down(reason, superseded_by)
-
-
-def _consequence(own: ClusterClaim, other: ClusterClaim, is_paused: bool) -> str:
-    """Return the last part of the alarm message: whether the two clusters share their origin, and whether this node serves."""
-    origin = "which comes from the same data" if is_related(own, other) else "which is unrelated"
-    if not is_paused:
-        return f"{origin}; this node keeps serving clients"
-    if own.is_serving:
-        return f"{origin}; both have served clients, so this node pauses until one of the clusters is stopped"
-    return f"{origin}; this node waits, and serves no clients until one of the clusters is stopped"

@@ -8,19 +8,22 @@ The rule uses these terms:
 
 - Two clusters are *related* if they come from the same data.
 - A cluster is *in use*, unless it is a single restored node that no client has written to, and that no other node has joined.
+  A recovered node may have the only copy of earlier writes, so it is unused only towards the cluster from which it was recovered.
 - Two clusters *name each other* if each has seen a node of the other cluster at one of its own --join addresses.
 
-A node shuts down only if its cluster has no writes to lose, or has not served clients since the node started. A cluster that is
+A node shuts down only if its cluster is unused, or has not served clients since the node started. A cluster that is
 in use and serving clients at most pauses, and only if the other cluster pauses as well. So a single outdated address cannot stop
 a production cluster.
 
-The rule compares neither log indexes nor clocks. docs/recovery.md#two-clusters presents it as a table for operators.
+The rule compares neither log indexes nor clocks. docs/split-brain.md presents it as a table for operators.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum
+
+import msgspec
 
 from hraft.cluster_identity import ClusterClaim, has_same_ids
 
@@ -37,6 +40,11 @@ class Action(IntEnum):
 def is_related(own: ClusterClaim, other: ClusterClaim) -> bool:
     """Return whether two clusters come from the same data."""
     return has_same_ids(own.cluster, other.cluster)
+
+
+def is_in_use(claim: ClusterClaim, towards: ClusterClaim) -> bool:
+    """Return whether the cluster that `claim` describes counts as in use when it meets the related cluster `towards`."""
+    return claim.is_used or claim.recovered_from not in ("", towards.cluster)
 
 
 def is_sole_voter(claim: ClusterClaim) -> bool:
@@ -79,21 +87,27 @@ def action_for(own: ClusterClaim, other: ClusterClaim) -> Action:
             return Action.SHUT_DOWN
         return Action.SERVE
 
-    if not own.is_used:
-        if other.is_used or _tie_break(other) > _tie_break(own):
+    is_other_in_use = is_in_use(other, towards=own)
+    if not is_in_use(own, towards=other):
+        if is_other_in_use or _tie_break(other) > _tie_break(own):
             return Action.SHUT_DOWN
         # Neither cluster has been used, and this node wins the tie-break, so the other node shuts down when it sees this node. If
         # the other node cannot see this node, it starts to serve clients, which can make it the winner instead.
         return Action.SERVE if own.is_serving else Action.PAUSE
 
-    is_split_brain = other.is_used and other.is_serving and own.cluster in other.rivals
+    is_split_brain = is_other_in_use and other.is_serving and own.cluster in other.rivals
     if own.is_serving:
         return Action.PAUSE if is_split_brain else Action.SERVE
     if is_split_brain:
         return Action.SHUT_DOWN
-    if other.is_used or is_sole_voter(own):
+    if is_other_in_use or is_sole_voter(own):
         return Action.PAUSE
     return Action.SERVE
+
+
+def action_after_restart(own: ClusterClaim, other: ClusterClaim) -> Action:
+    """Return what this node would do after a restart of all nodes of its cluster, if the cluster `other` stayed as it is."""
+    return action_for(msgspec.structs.replace(own, is_serving=False), other)
 
 
 def _tie_break(claim: ClusterClaim) -> tuple[bool, str, str]:

@@ -8,6 +8,8 @@ know the rule that the nodes apply. It writes a new key at every node again and 
 3. If none serves, and the operator stops all clusters but one, that one serves within ten seconds, with all its writes.
 4. A client with all endpoints never gets a lower revision than that of its last write. Fencing tokens are revisions.
 5. A node that has shut down never serves again, although a supervisor restarts each node after any exit code.
+6. A single restore or recovery that no client has used yields to a majority of the old cluster, without an operator.
+7. If the operator keeps a cluster by recovering it, one slip in doctor's steps loses none of that cluster's writes.
 """
 
 from __future__ import annotations
@@ -41,10 +43,14 @@ PATIENCE_SECONDS = 10.0
 #: What happens to the nodes with old data while the others start, and for some seconds afterwards:
 #: - `restarted`: they were killed, and start in their turn
 #: - `returning`: they were killed, and start later
+#: - `offline`: like `returning`, but their network comes up some seconds after they have started
 #: - `lost`: they were killed, and never start again
 #: - `running`: they keep running, so the restore is a mistake
 #: - `cut`, `frozen`: they keep running behind a partition, or are suspended; they are never restarted
-OLD_NODES = ("restarted", "returning", "lost", "running", "cut", "frozen")
+OLD_NODES = ("restarted", "returning", "offline", "lost", "running", "cut", "frozen")
+#: The nodes that the operator starts with their old directories after a second recovery, instead of moving those away: the nodes
+#: of the discarded clusters, or the other nodes of the cluster that was recovered.
+SLIPS = ("discarded", "kept")
 #: Most of the CPU time of a case goes into ticks and heartbeats, so its nodes have fewer of them.
 _TICK_MILLISECONDS = 100
 _TIMING = ("--election-timeout", "1000")
@@ -66,9 +72,11 @@ class Case(NamedTuple):
     is_written: bool = True
     #: Which cluster the operator keeps if none serves: the one on the first or the last machine.
     kept: int = 0
+    #: One of SLIPS, if the operator keeps that cluster by recovering it.
+    slip: str = ""
 
     def __str__(self):
-        return "_".join(map(str, self._replace(order="".join(map(str, self.order)))))
+        return "_".join(map(str, self._replace(order="".join(map(str, self.order))))).rstrip("_")
 
 
 def host_of(number):
@@ -120,6 +128,8 @@ def all_cases():
             sides = "".join(chance.choices("abc", k=len(directories))) if has_sides else ""
             pause_seconds, kept = chance.choice((0.0, 0.002, 1.5)), chance.choice((0, -1))
             cases.append(Case(directories, old_count, old_nodes, order, pause_seconds, sides, joins, is_written, kept))
+    for directories, old_nodes, kept, slip in product(("Voo", "Roo", "Voo--"), ("cut", "offline"), (0, -1), SLIPS):
+        cases.append(Case(directories, 3, old_nodes, tuple(range(len(directories))), kept=kept, slip=slip))
     return list(dict.fromkeys(cases))
 
 
@@ -261,7 +271,7 @@ class Run:
 
 
 def check(case: Case, old: Path, folder: Path) -> None:
-    """Run a case with the data of `write_old_cluster`, and assert the five properties."""
+    """Run a case with the data of `write_old_cluster`, and assert the properties."""
     machines = range(len(case.directories))
     with Network(str(case)) as network, patch("hraft.server.options.TICK_MILLISECONDS", _TICK_MILLISECONDS):
         run = Run(case, network, folder)
@@ -289,6 +299,14 @@ def check(case: Case, old: Path, folder: Path) -> None:
         if sides or case.old_nodes != "restarted":
             run.run(12.0, case.is_written)
 
+        if case.old_nodes == "offline":
+            for one, other in permutations(machines, 2):
+                if one in old_machines or other in old_machines:
+                    network.cuts.add((host_of(one), host_of(other)))
+            for number in old_machines:
+                run.start(number)
+            run.run(4.3 + case.pause_seconds, case.is_written)
+
         network.cuts.clear()
         for number in case.order:
             if number in old_machines and case.old_nodes == "frozen":
@@ -315,6 +333,34 @@ def _run_old_cluster(case, run, old, folder):
     run.run(4.0)
 
 
+def _must_yield(case):
+    """Return whether the case has one unused new cluster of one node, beside a running majority of the old cluster."""
+    has_old_majority = case.old_nodes != "lost" and 2 * case.directories.count(OLD) > case.old_count
+    is_single_node = case.directories.replace(OLD, "") in (RESTORED, RESTORED_OLDER, RECOVERED)
+    return has_old_majority and is_single_node and case.joins == "all" and not case.is_written
+
+
+def _check_second_recovery(case, run, folder, kept, others):
+    """Keep a cluster by recovering its most up-to-date node, and then start some nodes without moving their directories away."""
+    members = run.clusters()[kept]
+    run.stop(others)
+    run.stop(list(run.supervised))
+    plans = {number: planned_recovery(str(folder / str(number)), None) for number in members}
+    survivor = max(members, key=lambda number: (plans[number].state.last.term, plans[number].state.last.index))
+    (folder / str(survivor)).rename(folder / "moved")
+    planned_recovery(str(folder / "moved"), None).carry_out(str(folder / str(survivor)))
+    run.start(survivor, options_of(survivor, case.old_count))
+    run.run(4.0, is_writing=False)
+    for number in others if case.slip == "discarded" else set(members) - {survivor}:
+        run.start(number)
+    run.run(PATIENCE_SECONDS, is_writing=False)
+    if not run.run(2.0):
+        run.stop(run.supervised - {survivor})
+        run.run(PATIENCE_SECONDS - 1.0)
+    [serving] = run.run(1.0)
+    run.assert_has_all_writes(kept, run.clusters()[serving][0])
+
+
 def _check_outcome(case, run, folder):
     serving, clusters = run.run(2.0), run.clusters()
     have_served = {cluster for cluster, keys in run.written.items() if keys}
@@ -326,9 +372,14 @@ def _check_outcome(case, run, folder):
         assert len(serving) <= 1, "two clusters serve"
         assert not serving or have_served == serving, "hraft has chosen between two clusters that both have writes"
     assert serving or len(clusters) > 1, "the only cluster does not serve"
+    if _must_yield(case):
+        assert {run.cluster_of(case.directories.index(OLD))} == serving, "an unused node has not yielded to the old cluster"
 
     kept = min(serving) if serving else list(clusters)[case.kept]
     others = [number for number in run.supervised if run.cluster_of(number) not in (None, kept)]
+    if case.slip:
+        _check_second_recovery(case, run, folder, kept, others)
+        return
     run.stop(others)
     if not serving:
         run.run(PATIENCE_SECONDS - 1.0)

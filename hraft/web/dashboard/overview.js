@@ -10,6 +10,7 @@ const OLD_MS = 5000;
 // The store size is highlighted from this fraction of the quota, the threshold of the Prometheus alert HraftStoreFillsUp.
 const QUOTA_SHARE = 0.8;
 const ASK_DOCTOR = 'run `hraft doctor` before you stop a node, because the other cluster may be the only one that works';
+const RESTART_WARNING = 'do not restart a node of the cluster that you want to keep';
 // Quote a string, if necessary, so that a shell treats it as one argument.
 const shellWord = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 const KINDS = {
@@ -152,7 +153,7 @@ export class Overview {
     if (needsDoctor(figures)) return [' Run ', code('hraft doctor'), ' before you start, stop or replace a node.'];
     if (hasLeader(figures)) {
       const command = (verb) => code(`hraft members ${verb} ${shellWord(member.id)}`);
-      return [' Check the process and the network. If its data is lost, run ', command('replace'), ' and start it with an empty data directory and --join. If the cluster should stay smaller, run ', command('remove'), '.'];
+      return [' Check the process and the network. If its data is lost, run ', command('replace'), ' and start it with an empty data directory and --join. Keep its old directory, if there is one. If the cluster should stay smaller, run ', command('remove'), '.'];
     }
     const voters = this.members.filter(({ voter }) => voter).length;
     return [
@@ -166,11 +167,13 @@ export class Overview {
     const isWorking = hasLeader(figures);
     if (!this.isNew('alarms', [isWorking, alarms.map(({ kind, members, detail }) => [kind, members, detail])])) return;
     const banners = alarms.map(({ kind, members, detail, advice }) => {
-      // These two alarms normally advise stopping the nodes of the other cluster. If that cluster may be the only one that works,
-      // recommend `hraft doctor` instead.
-      const isRisky = (kind === 'foreign_member' && needsDoctor(figures)) || (kind === 'split_brain' && !isWorking);
+      // These two alarms advise stopping nodes of the other cluster. If that cluster may be the only one that works, recommend
+      // `hraft doctor` instead.
+      let solution = advice;
+      if (kind === 'foreign_member' && needsDoctor(figures)) solution = ASK_DOCTOR;
+      if (kind === 'split_brain' && !isWorking) solution = `${RESTART_WARNING}, and ${ASK_DOCTOR}`;
       return make('div', { className: kind === 'split_brain' ? 'banner bad' : 'banner', attributes: { role: 'alert' } },
-        make('strong', { textContent: `Alarm ${kind} on ${listed(members)}:` }), ` ${detail}. Solution: ${isRisky ? ASK_DOCTOR : advice}.`);
+        make('strong', { textContent: `Alarm ${kind} on ${listed(members)}:` }), ` ${detail}. Solution: ${solution}.`);
     });
     byId('alarms').replaceChildren(...banners);
   }

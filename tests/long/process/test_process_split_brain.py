@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import http.client
+import socket
 import ssl
 import subprocess
 import sys
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from itertools import count
 from types import SimpleNamespace
 
@@ -162,6 +164,105 @@ def test_both_clusters_pause_after_a_recovery_during_a_partition(machines, kept)
         node.terminate()
     for node in machines.cluster.running():
         assert {"recovered": "recovered", "old": "old again"}[kept] == get(node, "price")
+
+
+@pytest.fixture
+def systemd(cluster, tmp_path_factory):
+    """The socket at which the nodes report their status, as they do under systemd."""
+    path = str(tmp_path_factory.mktemp("run") / "notify")
+    with closing(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)) as made:
+        made.bind(path)
+        made.settimeout(PATIENCE_SECONDS)
+        cluster.environment = {**cluster.environment, "NOTIFY_SOCKET": path}
+        yield made
+
+
+def test_the_operator_is_warned_before_a_restart_during_a_pause_and_told_afterwards(machines, systemd):
+    warning = "do not restart a node of the cluster that you want to keep"
+    n0, n1, n2, *_ = machines.start_production()
+    machines.cut(n1, n2)
+    start(machines.recover(n0))
+    put(n0, "price", "recovered")
+    put(n1, "price", "old again")
+    machines.heal()
+    wait_for_pause(n0, n1, n2)
+    for node in (n0, n1):
+        assert warning in node.ask("GET", "/v1/kv/price").json()["detail"]
+        [alarm] = [each for each in node.ask("GET", "/v1/status").json()["alarms"] if each["kind"] == "split_brain"]
+        assert warning in alarm["advice"]
+        node.wait_for_log(warning)
+    wait_until(lambda: f"STATUS=split brain, serving no clients: {warning}" in systemd.recv(4096).decode(), "systemd warns")
+
+    n0.terminate()
+    assert ["old again"] * 2 == [get(node, "price") for node in (n1, n2)]
+    wait_for_shutdown(n0.start(), serving=n1)
+    assert "KEEP THIS DIRECTORY" in n0.log_of_process()
+    for node in (n1, n2):
+        assert node.join[0].http_address in node.ask("GET", "/v1/discovery").json()["claim"]["former_other_addresses"]
+        node.wait_for_log("a split brain has ended; keep the data directories")
+
+
+def test_a_recovered_node_does_not_yield_to_the_cluster_that_was_discarded(machines):
+    n0, n1, n2, *_ = machines.start_production()
+    n1.kill()
+    n2.kill()
+    start(machines.recover(n0))
+    put(n0, "price", "recovered")
+    n0.terminate()
+    start(n1, n2)
+    wait_for_shutdown(n0.start(), serving=n1)
+    n1.terminate()
+    n2.terminate()
+    start(machines.recover(n0))
+    assert "recovered" == get(n0, "price")
+    wait_for_shutdown(n1.start(), n2.start(), serving=n0)
+    assert "recovered" == get(n0, "price")
+
+
+def test_no_write_is_lost_when_old_machines_boot_without_a_network(machines):
+    """The old nodes reach each other before they reach the recovered node, which is the order that causes a pause."""
+    n0, n1, n2, *_ = machines.start_production()
+    n1.kill()
+    n2.kill()
+    start(machines.recover(n0))
+    put(n0, "before", "1")
+    machines.cut(n1, n2)
+    start(n1, n2)
+    put(n0, "meanwhile", "2")
+    machines.heal()
+    wait_for_pause(n0, n1, n2)
+    assert "have served" not in n0.log()
+    n1.terminate()
+    n2.terminate()
+    assert ["1", "2"] == [get(n0, key) for key in ("before", "meanwhile")]
+
+
+@pytest.mark.parametrize("command", ["restore", "recover"])
+def test_release_0_7_and_this_version_read_each_others_record_of_a_restore(machines, tmp_path, command):
+    def claim_after_start(node):
+        start(node)
+        assert "old" == get(node, "price")
+        claim = node.ask("GET", "/v1/discovery").json()["claim"]
+        node.terminate()
+        assert (True, False) == (claim["is_restored"], claim["is_used"])
+        return claim
+
+    release = unpack_source("0.7.0", tmp_path / "release")
+    n0, n1, n2, *_ = machines.start_production()
+    for node in (n0, n1, n2):
+        node.kill()
+    getattr(machines, command)(n0).release = release
+    claim_after_start(n0)
+
+    n1.release = release
+    moved = machines.empty(n1)
+    words = [moved] if command == "recover" else ["--raddr", n1.raft_address, str(machines.cluster.folder / "backup")]
+    line = [sys.executable, "-m", "hraft", command, *words, str(n1.directory)]
+    subprocess.run(line, env=n1.environment(), cwd=release, check=True, capture_output=True)
+    n1.release = None
+    record = n1.directory / "restored.json"
+    assert "restored_at_seconds" not in record.read_text()
+    assert record.stat().st_mtime == pytest.approx(claim_after_start(n1)["restored_at_seconds"], abs=PATIENCE_SECONDS)
 
 
 def test_an_earlier_restore_that_comes_back_does_not_replace_the_later_one(machines):

@@ -28,6 +28,9 @@ CASES = [
     Case("Roo", 3, "running", (0, 1, 2), is_written=False),
     Case("Roo", 3, "cut", (0, 1, 2), kept=-1),
     Case("Voo--", 3, "cut", (0, 3, 4, 1, 2), joins="mixed"),
+    Case("Voo", 3, "returning", (0, 1, 2), is_written=False),
+    Case("Voo", 3, "offline", (0, 1, 2)),
+    Case("Voo", 3, "cut", (0, 1, 2), slip="discarded"),
 ]
 
 
@@ -129,7 +132,7 @@ def test_the_cluster_that_clients_have_used_goes_on(network, start, used):
     network.cuts.clear()
     network.run(PATIENCE_SECONDS)
     assert [node.is_running for node in nodes] == [used == 0, used == 1]
-    assert "Keep this directory" not in nodes[1 - used].last_words
+    assert "Keep this directory" in nodes[1 - used].last_words
 
 
 def test_a_recovered_node_that_is_turned_away_says_first_that_it_has_writes(network, start):
@@ -206,6 +209,32 @@ def test_what_makes_a_restore_used_survives_a_crash(network, start, tmp_path, us
     assert ask(network, 0, "GET", "/v1/discovery")[1]["claim"]["is_used"]
 
 
+def test_a_recovery_by_mistake_during_a_partition_yields_to_production(network, start):
+    cut(network, 0, 1)
+    cut(network, 0, 2)
+    nodes = [start(0, "V"), start(1, "o"), start(2, "o")]
+    network.run(5.0)
+    assert 200 == ask(network, 1, "PUT", "/v1/kv/a", 1.0)[0]
+    network.cuts.clear()
+    network.run(PATIENCE_SECONDS)
+    assert (False, 200) == (nodes[0].is_running, ask(network, 1, "GET", "/v1/kv/a")[0])
+
+
+def test_a_survivor_that_was_behind_yields_to_its_own_majority(network, start):
+    majority = [start(1, "o"), start(2, "o")]
+    network.run(5.0)
+    assert 200 == ask(network, 1, "PUT", "/v1/kv/a", 1.0)[0]
+    for node in majority:
+        node.kill()
+    survivor = start(0, "V")
+    network.run(3.0)
+    start(1)
+    start(2)
+    network.run(PATIENCE_SECONDS)
+    assert (False, 200) == (survivor.is_running, ask(network, 1, "GET", "/v1/kv/a")[0])
+    assert "Keep this directory" in survivor.last_words
+
+
 # --- nodes that have shut down ----------------------------------------------------------------------
 
 
@@ -228,6 +257,18 @@ def test_a_node_that_has_shut_down_does_not_serve_while_the_other_is_down(networ
     planned_recovery(str(tmp_path / "kept"), None).carry_out(str(tmp_path / "1"))
     start(1)
     assert len(network.writing_clusters(0.1)) == 1
+
+
+def test_a_returning_node_is_told_first_to_join_the_recovered_cluster(network, start):
+    start(0, "V")
+    assert 200 == ask(network, 0, "PUT", "/v1/kv/a", 1.0)[0]
+    node = start(1, "o")
+    network.run(PATIENCE_SECONDS)
+    phrases = ("Keep this directory", "is newer: it was recovered from this cluster on 20", "To join", "`hraft recover`")
+    places = [node.last_words.index(phrase) for phrase in phrases]
+    assert sorted(places) == places
+    with pytest.raises(DirectoryUnusable, match="Keep this directory"):
+        start(1)
 
 
 def test_members_that_cannot_see_the_other_cluster_shut_down_too(network, start):
@@ -289,7 +330,7 @@ def test_a_paused_node_only_answers_status_requests(network, paused, number):
         status, body = ask(network, number, "GET", path)
         assert (503, True) == (status, "split brain" in str(body))
     assert 'hraft_alarm{kind="split_brain"} 1' in ask(network, number, "GET", "/metrics")[1]
-    assert "this node pauses" in alarm_of(paused[number])
+    assert "both were ready to serve clients, so this node pauses" in alarm_of(paused[number])
 
 
 def test_a_paused_node_refuses_its_application_and_its_followers(network, paused):
@@ -449,6 +490,25 @@ def test_a_sole_voter_that_serves_continues_beside_a_cluster_that_does_not_name_
     assert "keeps serving" in alarm_of(node)
 
 
+@pytest.mark.parametrize("other", ["unrelated", "used copy", "unused copy"])
+def test_the_alarm_announces_whether_the_cluster_will_wait_after_a_full_restart(network, start, other):
+    production = [start(number, "o", join(3)) for number in range(3)]
+    network.run(3.0)
+    if other == "used copy":
+        start_used(network, start, 3, [])
+    else:
+        start(3, "R" if other == "unused copy" else "-", [])
+    network.run(3.0)
+    is_announced = "will wait" in alarm_of(production[0])
+    for node in production:
+        node.kill()
+    for number in range(3):
+        start(number, options=join(3))
+    network.run(5.0)
+    is_waiting = ask(network, 0, "GET", "/v1/kv/probe")[0] == 503
+    assert [other == "used copy"] * 2 == [is_announced, is_waiting]
+
+
 def test_an_address_of_the_own_cluster_is_polled_again(network, start, tmp_path):
     nodes = [start(number, "o") for number in range(3)]
     network.run(PATIENCE_SECONDS)
@@ -494,6 +554,7 @@ def test_a_node_that_forgot_join_does_not_start_beside_the_other_cluster(network
     node = start(0, options=join(1))
     network.run(1.0)
     assert "omit --join" in node.last_words
+    assert "keep this directory" in node.last_words
     start(0, options=[])
 
 
