@@ -17,8 +17,9 @@ from hraft.node.health import ADVICE
 from tests.cli.cli_doubles import DoubleCaller
 from tests.support.doctor_doubles import member, status
 
+#: The fingerprints of these ids ascend, so `hraft doctor` lists the clusters in this order.
 ORIGINAL = "a" * 16 + "1" * 16
-RESTORED = "a" * 16 + "2" * 16
+RESTORED = "a" * 16 + "7" * 16
 UNRELATED = "b" * 32
 RESTORED_REVISION = 179856864639351
 

@@ -8,9 +8,11 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from hraft.cluster_identity import cluster_name
 from tests.cli.cli_doubles import run
 from tests.support.split_brain_doubles import ORIGINAL, RESTORED, RESTORED_REVISION, UNRELATED, Machines, address_of, alarm
 
+EARLIER = "a" * 16 + "4" * 16
 NEW_FIELDS = ("is_restored", "is_used", "is_paused", "has_majority", "other_addresses")
 
 
@@ -80,8 +82,9 @@ def test_keeping_the_earlier_of_two_restores_needs_a_recovery():
     [later] = machines.add("a" * 16 + "3" * 16, "n1", sees="n0", is_paused=True, revision=RESTORED_REVISION + 1000)
     later.claim["is_restored"] = True
     out = doctor(machines, "n0")
-    assert "hraft recover" in steps_to_keep("A", out)
-    assert "hraft recover" not in steps_to_keep("B", out)
+    assert RESTORED in line_of("B", out)
+    assert "hraft recover" in steps_to_keep("B", out)
+    assert "hraft recover" not in steps_to_keep("A", out)
 
 
 def test_a_member_whose_node_has_an_unused_restore_is_replaced():
@@ -112,22 +115,123 @@ def test_the_alarm_is_printed_once_and_other_advice_refers_to_the_comparison():
 @pytest.mark.parametrize("endpoints", ["n0", "n1", "n0 n1 n2"])
 def test_the_only_cluster_that_works_is_never_to_be_stopped(endpoints):
     out = doctor(remains_beside_a_restore(), endpoints)
-    assert line_of("A", out).startswith("A: serves; nodes n1; leader n1;")
-    assert line_of("B", out).startswith("B: has no majority; nodes n0, n2 (unreachable); leader none;")
-    assert "Stop all nodes of B (n0, n2)" in steps_to_keep("A", out)
-    assert "Keep the unreachable ones from starting" in steps_to_keep("A", out)
-    for advice in ("To keep B", "no node that responds has a leader", "start more voters", "stop the node at", "start it if"):
+    assert line_of("B", out).startswith("B: serves; nodes n1; leader n1;")
+    assert line_of("A", out).startswith("A: has no majority; nodes n0, n2 (unreachable); leader none;")
+    assert "Stop all nodes of A (n0, n2)" in steps_to_keep("B", out)
+    assert "Keep the unreachable ones from starting" in steps_to_keep("B", out)
+    for advice in ("To keep A", "no node that responds has a leader", "start more voters", "stop the node at", "start it if"):
         assert advice not in out
 
 
-def test_a_cluster_that_waits_does_not_replace_the_one_that_serves():
+def waiting_for_a_staging_copy():
     machines = Machines()
-    machines.add(ORIGINAL, "n1 n2 n3", sees="n0", is_paused=True)
+    for node in machines.add(ORIGINAL, "n1 n2 n3", sees="n0", is_paused=True):
+        node.claim["is_serving"] = False
     machines.add(RESTORED, "n0")
+    return machines
+
+
+def test_a_cluster_that_waits_gets_steps_like_the_one_that_serves():
+    out = doctor(waiting_for_a_staging_copy(), "n1")
+    assert line_of("A", out).startswith("A: waits to start; nodes n1, n2, n3;")
+    assert "1. Stop all nodes of B (n0)" in steps_to_keep("A", out)
+    assert "A then continues by itself" in steps_to_keep("A", out)
+    assert "1. Stop all nodes of A (n1, n2, n3)" in steps_to_keep("B", out)
+
+
+def test_the_advice_for_a_staging_copy_comes_before_the_steps():
+    before_steps = doctor(waiting_for_a_staging_copy(), "n1").partition("-> To keep")[0]
+    assert "A finds another cluster at 10.0.0.0:11000 in its --join" in before_steps
+    assert "stop the copy" in before_steps
+    assert "correct --join on all nodes" in before_steps
+    assert "stop nothing" not in before_steps
+
+
+@pytest.mark.parametrize("state", [{}, {"is_paused": True}, {"has_leader": False}, {"members": "n1 n2 n3 n4 n5"}])
+@pytest.mark.parametrize("other_state", [{}, {"is_paused": True}, {"members": "n0 n6 n7 n8", "has_leader": False}])
+@pytest.mark.parametrize("has_status", [True, False])
+def test_labels_do_not_depend_on_the_state(state, other_state, has_status):
+    machines = Machines()
+    machines.add(ORIGINAL, "n1 n2 n3", sees="n0", **state)
+    [other] = machines.add(RESTORED, "n0", **other_state)
+    other.requires_login, other.accepts_credentials = True, has_status
+    assert ORIGINAL in line_of("A", doctor(machines, "n1"))
+
+
+@pytest.mark.parametrize("machines", [both_paused, waiting_for_a_staging_copy, remains_beside_a_restore])
+def test_the_first_advice_is_not_to_restart(machines):
+    finding = json.loads(doctor(machines(), "n1", is_json=True).splitlines()[-1])
+    assert finding["advice"].startswith("Do not restart a node of the cluster that you want to keep")
+
+
+@pytest.mark.parametrize(
+    ("fields", "origin"),
+    [
+        ({"restored_at_seconds": 1798630800}, "from a restore at 2026-12-30 11:40:00 UTC"),
+        ({"restored_at_seconds": 0, "recovered_from": cluster_name(ORIGINAL)}, "from a recovery of A at 1970-01-01 00:00:00 UTC"),
+        ({"recovered_from": cluster_name(EARLIER)}, "from a recovery"),
+        ({"restored_at_seconds": 2**62}, "from a restore"),
+    ],
+)
+def test_one_member_is_enough_to_report_the_time_and_the_source(fields, origin):
+    machines = both_paused()
+    machines.nodes[address_of("n3")].claim.update(fields)
+    assert f"; {origin}; " in line_of("B", doctor(machines, "n1"))
+
+
+@pytest.mark.parametrize(("source", "is_unused"), [(ORIGINAL, True), (EARLIER, False)])
+def test_a_recovered_cluster_is_unused_only_towards_its_source(source, is_unused):
+    machines = Machines()
+    machines.add(ORIGINAL, "n1 n2", members="n0 n1 n2", sees="n0")
+    [recovered] = machines.add(RESTORED, "n0")
+    recovered.claim.update(is_used=False, recovered_from=cluster_name(source))
     out = doctor(machines, "n1")
-    assert line_of("A", out).startswith("A: serves; nodes n0;")
-    assert "Stop all nodes of A" not in out
-    assert "B may have writes that A lacks" in out
+    assert is_unused == ("no client has written" in line_of("B", out))
+    assert is_unused == ("fencing tokens" not in steps_to_keep("A", out))
+    assert "keep them: they may have the only copy of some writes" in steps_to_keep("A", out)
+
+
+def resumed(running="n1 n2", members="n0 n1 n2", **state):
+    """Another cluster at the address of n0 has paused this cluster, and has stopped. Only the last node reports that."""
+    machines = Machines()
+    machines.add(ORIGINAL, running, members=members, **state)[-1].claim["former_other_addresses"] = [address_of("n0")]
+    return machines
+
+
+def test_an_ended_split_brain_is_a_note_that_does_not_change_the_exit_code():
+    options = ("--endpoints", address_of("n1"), "--ignore", "encryption", "--ignore", "users")
+    result, out = run(resumed("n1 n2 n3", "n1 n2 n3"), "doctor", "-q", *options)
+    assert 0 == result.exit_code
+    assert out.startswith("note     cluster, all: a split brain has ended")
+    assert "10.0.0.0:11000\n         -> Keep the data directory" in out
+
+
+@pytest.mark.parametrize("options", [(), ("--ignore", "cluster")])
+@pytest.mark.parametrize("cluster", [{}, {"running": "n1", "members": "n1"}, {"running": "n1", "has_leader": False}])
+def test_advice_about_members_says_first_to_keep_the_directory(cluster, options):
+    machines = resumed(**cluster)
+    machines.nodes[address_of("n1")].status["alarms"] = [alarm("data_lost", "n0", "it has lost entries")]
+    out = doctor(machines, "n1", *options, is_json=True)
+    findings = [finding for finding in map(json.loads, out.splitlines()) if finding["check"] not in ("cluster", "age")]
+    assert {"alarm", "quorum"} <= {finding["check"] for finding in findings}
+    assert [] == [each for each in findings if not each["advice"].startswith("keep the data directory at 10.0.0.0:11000")]
+    assert "replacing-nodes" not in out
+    assert bool(options) == ("Keep the data directory" not in out)
+
+
+@pytest.mark.parametrize("is_seen_by_nodes", [True, False])
+def test_a_split_brain_has_not_ended_where_the_other_cluster_responds_again(is_seen_by_nodes):
+    machines = resumed(sees="n0" if is_seen_by_nodes else "")
+    if not is_seen_by_nodes:
+        machines.add(RESTORED, "n0")
+    assert "has ended" not in doctor(machines, "n1")
+
+
+def test_an_unrelated_cluster_cannot_report_an_ended_split_brain():
+    machines = Machines()
+    machines.add(ORIGINAL, "n1 n2 n3", sees="n7")
+    machines.add(UNRELATED, "n7")[0].claim["former_other_addresses"] = [address_of("n8")]
+    assert "has ended" not in doctor(machines, "n1")
 
 
 def test_remains_that_cannot_name_the_other_cluster_get_no_advice_to_start_or_stop_a_node():
@@ -148,7 +252,7 @@ def test_a_cluster_without_a_majority_is_not_given_up_for_an_unrelated_one():
     machines.add(UNRELATED, "n7")
     out = doctor(machines, "n1")
     assert "Stop all nodes" not in out
-    assert "B has no majority: start its missing voters" in out
+    assert "A has no majority: start its missing voters" in out
     assert "PROBLEM  quorum, all: 1 of 3 voters online" in out
 
 

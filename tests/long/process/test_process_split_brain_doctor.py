@@ -7,6 +7,7 @@ import shlex
 import signal
 import subprocess
 import sys
+from datetime import datetime
 
 import pytest
 
@@ -32,6 +33,12 @@ def doctor(cluster, *nodes):
 def line_of(label, out):
     [line] = re.findall(rf"^ +({label}: .*)", out, re.MULTILINE)
     return line
+
+
+def label_of(node, out):
+    """Return the letter of the cluster in which `node` runs."""
+    [label] = re.findall(rf"^ +([A-Z]): [^;]*; nodes [^;]*{re.escape(node.node_id)}\b", out, re.MULTILINE)
+    return label
 
 
 def steps_to_keep(label, out):
@@ -95,20 +102,21 @@ def start_empty(node, steps):
 @pytest.mark.parametrize("kept", ["original", "recovered"])
 def test_the_steps_of_doctor_keep_either_of_two_paused_clusters(cluster, kept):
     recovered, old = pause_both(cluster)
-    for endpoints in ([recovered], old[:1], cluster.nodes):
-        out = doctor(cluster, *endpoints)
-        assert re.match(rf"A: is paused; nodes {names(*old)}; leader \S+; revision \d{{1,3}}; not from a", line_of("A", out))
-        assert re.match(rf"B: is paused; nodes {names(recovered)}; leader \S+; revision \d{{15}}; from a", line_of("B", out))
+    outputs = [doctor(cluster, *endpoints) for endpoints in ([recovered], old[:1], cluster.nodes)]
+    first, second = label_of(old[0], outputs[0]), label_of(recovered, outputs[0])
+    for out in outputs:
+        assert re.match(rf".: is paused; nodes {names(*old)}; leader \S+; revision \d{{1,3}}; not from a", line_of(first, out))
+        assert re.match(rf".: is paused; nodes {names(recovered)}; leader \S+; revision \d{{15}}; from a", line_of(second, out))
     recovered_revision = recovered.ask("GET", "/v1/status").json()["revision"]
 
     if kept == "recovered":
-        steps, dropped, value = steps_to_keep("B", out), old, "new"
-        assert f"Stop all nodes of A ({names(*old)})" in steps
+        steps, dropped, value = steps_to_keep(second, out), old, "new"
+        assert f"Stop all nodes of {first} ({names(*old)})" in steps
         for node in old:
             node.terminate()
     else:
-        steps = steps_to_keep("A", out)
-        assert f"1. Stop all nodes of B ({names(recovered)})" in steps
+        steps = steps_to_keep(first, out)
+        assert f"1. Stop all nodes of {second} ({names(recovered)})" in steps
         assert "highest term, and then the highest entry" in steps
         recovered.terminate()
         cluster.write("a", "after the pause")
@@ -121,8 +129,7 @@ def test_the_steps_of_doctor_keep_either_of_two_paused_clusters(cluster, kept):
 
         source = max(old, key=last_entry)
         steps = steps.replace("the HTTP address of the recovered node", source.http_address)
-        assert 0 == hraft(cluster, "recover", source.directory, f"{source.directory}.new").returncode
-        source.directory = source.directory.with_suffix(".new")
+        assert 0 == hraft(cluster, "recover", source.directory.rename(f"{source.directory}.old"), source.directory).returncode
         source.start().wait_until_started()
         dropped, value = [node for node in cluster.nodes if node is not source], "after the pause"
     for node in dropped:
@@ -130,6 +137,70 @@ def test_the_steps_of_doctor_keep_either_of_two_paused_clusters(cluster, kept):
         node.wait_for_value("a", value)
     assert recovered_revision < dropped[0].ask("PUT", "/v1/kv/b", b"1").json()["revision"]
     wait_until(lambda: "PROBLEM" not in hraft(cluster, "-e", recovered.http_address, "doctor").stdout, "doctor finds no problem")
+
+
+@needs_posix
+def test_doctor_warns_of_a_restart_during_a_pause_and_then_leads_back_to_the_writes(cluster):
+    recovered, old = pause_both(cluster)
+    out = doctor(cluster, recovered)
+    assert "Do not restart a node of the cluster that you want to keep" in out
+    assert f"from a recovery of {label_of(old[0], out)} at " in line_of(label_of(recovered, out), out)
+
+    recovered.terminate()
+    for node in old:
+        node.wait_for_value("a", "old")
+    assert 78 == recovered.start().wait_for_exit()
+    out = doctor(cluster, old[0])
+    assert re.search(rf"^note .* a split brain has ended.* {recovered.http_address}\n +-> Keep the data directory", out, re.M)
+    assert "replace the missing voters" not in out
+
+    assert "run `hraft recover OLD DIR`" in out.partition("If you meant to keep the other cluster")[2]
+    for node in old:
+        node.terminate()
+    moved = {node.node_id: node.directory.rename(f"{node.directory}.moved") for node in cluster.nodes}
+    assert 0 == hraft(cluster, "recover", moved[recovered.node_id], recovered.directory).returncode
+    for node in (recovered, *old):
+        node.start().wait_until_started()
+        node.wait_for_value("a", "new")
+
+
+def test_doctor_leads_production_out_of_its_wait_for_a_staging_copy(cluster):
+    production = start_three(cluster)
+    copy = cluster.node()
+    assert 0 == hraft(cluster, "-e", production[0].http_address, "backup", "backup.jsonl").returncode
+    assert 0 == hraft(cluster, "restore", "backup.jsonl", copy.directory, "--raddr", copy.raft_address).returncode
+    cluster.write("a", "production")
+    copy.start().wait_until_started()
+    assert 200 == copy.set("a", "staging").status
+    before = doctor(cluster, production[0], copy)
+
+    for node in production:
+        node.kill()
+        node.join = [*production, copy]
+    for node in production:
+        node.start()
+    cluster.leader(among=production)
+    wait_until(lambda: all(claim(node)["is_paused"] for node in production), "production waits")
+    out = doctor(cluster, production[0])
+    label, label_of_copy = label_of(production[0], before), label_of(copy, before)
+    assert line_of(label, out).startswith(f"{label}: waits to start; nodes {names(*production)};")
+    assert f"1. Stop all nodes of {label_of_copy} ({copy.node_id})" in steps_to_keep(label, out)
+    assert f"1. Stop all nodes of {label} ({names(*production)})" in steps_to_keep(label_of_copy, out)
+    [restored_at] = re.findall(r"from a restore at (.*) UTC", line_of(label_of_copy, out))
+    assert claim(copy)["restored_at_seconds"] == datetime.fromisoformat(f"{restored_at}+00:00").timestamp()
+
+    assert "stop the copy" in out.partition("-> To keep")[0]
+    copy.terminate()
+    for node in production:
+        node.wait_for_value("a", "production")
+
+    assert "Restart the corrected nodes one by one while the copy is stopped" in out
+    for node in production:
+        node.terminate()
+        node.join = production
+        node.start().wait_until_started()
+    copy.start().wait_until_started()
+    wait_until(lambda: "split brain" not in hraft(cluster, "-e", production[0].http_address, "doctor").stdout, "no split brain")
 
 
 @needs_posix
@@ -184,13 +255,16 @@ def test_doctor_takes_the_side_of_the_cluster_that_works(cluster, tmp_path, rele
     wait_until(lambda: "foreign_member" in remaining.ask("GET", "/v1/status").body.decode(), "the old node raises an alarm")
     for endpoints in ([remaining], [recovered], cluster.nodes):
         out = doctor(cluster, *endpoints)
-        for advice in ("To keep B", "start more voters", "stop the node at", "start it if"):
+        for advice in ("start more voters", "stop the node at", "start it if"):
             assert advice not in out
         if release_of_remains is not None and endpoints == [remaining]:
+            assert "To keep" not in out
             continue  # That release does not report where it sees another cluster.
-        assert line_of("A", out).startswith(f"A: serves; nodes {recovered.node_id}; leader {recovered.node_id};")
-        assert line_of("B", out).startswith("B: has no majority")
-        assert f"Stop all nodes of B ({names(remaining, down)})" in steps_to_keep("A", out)
+        new, old = label_of(recovered, out), label_of(remaining, out)
+        assert line_of(new, out).startswith(f"{new}: serves; nodes {recovered.node_id}; leader {recovered.node_id};")
+        assert line_of(old, out).startswith(f"{old}: has no majority")
+        assert f"Stop all nodes of {old} ({names(remaining, down)})" in steps_to_keep(new, out)
+        assert f"To keep {old}" not in out
     assert "start more" not in hraft(cluster, "-e", remaining.http_address, "status").stderr
 
 
@@ -204,11 +278,11 @@ def test_an_unrelated_cluster_at_the_address_of_a_member(cluster):
     cluster.leader(among=others)
     wait_until(lambda: claim(others[0])["other_addresses"], "the members see the other cluster")
     out = doctor(cluster, others[0])
-    assert line_of("A", out).startswith(f"A: serves; nodes {names(*others)};")
-    assert line_of("B", out).startswith(f"B: serves; nodes {wiped.node_id};")
+    assert f": serves; nodes {names(*others)};" in line_of(label_of(others[0], out), out)
+    assert f": serves; nodes {wiped.node_id};" in line_of(label_of(wiped, out), out)
     assert "correct --join or the endpoints" in out
 
-    steps = steps_to_keep("A", out)
+    steps = steps_to_keep(label_of(others[0], out), out)
     wiped.terminate()
     [command] = re.findall(r"`hraft (-e .*? members replace .*?)`", steps)
     assert 0 == hraft(cluster, *shlex.split(command)).returncode
@@ -229,9 +303,10 @@ def test_a_staging_copy_of_an_earlier_release(cluster, tmp_path):
     cluster.leader(among=others)
     wait_until(lambda: claim(others[0])["other_addresses"], "the members see the other cluster")
     out = doctor(cluster, others[0])
-    assert re.match(rf"B: serves; nodes {first.node_id}; leader \S+; revision \d{{15}}; restore unknown", line_of("B", out))
-    assert "staging copy, stop nothing, but correct --join" in out
-    assert "hraft recover" in steps_to_keep("A", out)
+    line = line_of(label_of(first, out), out)
+    assert re.match(rf".: serves; nodes {first.node_id}; leader \S+; revision \d{{15}}; restore unknown", line)
+    assert "stop the copy" in out
+    assert "hraft recover" in steps_to_keep(label_of(others[0], out), out)
 
 
 @pytest.mark.parametrize("is_related", [True, False])

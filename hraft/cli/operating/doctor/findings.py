@@ -38,6 +38,11 @@ class Finding:
     #: Further lines of `advice`.
     more_advice: tuple[str, ...] = ()
 
+    @property
+    def is_note(self) -> bool:
+        """Whether the finding has advice that the operator must see, although it does not change the exit code."""
+        return self.level is Level.OK and bool(self.advice)
+
 
 def worst(findings: Iterable[Finding]) -> Level:
     return max((finding.level for finding in findings), default=Level.OK)
