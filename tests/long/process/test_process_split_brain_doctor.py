@@ -176,7 +176,7 @@ def test_doctor_leads_production_out_of_its_wait_for_a_staging_copy(cluster):
 
     for node in production:
         node.kill()
-        node.join = [*production, copy]
+        node.join = [*production[:2], copy]
     for node in production:
         node.start()
     cluster.leader(among=production)

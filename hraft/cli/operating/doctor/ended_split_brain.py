@@ -20,12 +20,13 @@ _KEEP: Final = (
 )
 _CHOICES: Final = (
     "If you meant to keep the other cluster, stop all nodes of this cluster, and rename the data directory DIR of each node of "
-    "both clusters to OLD. On the most up-to-date node of the other cluster, run `hraft recover OLD DIR`, and with systemd "
-    "`chown -R hraft: DIR`. Start that node, and then all others: docs/recovery.md#quorum-lost",
+    "both clusters to OLD. Choose the node of the other cluster for which `hraft recover OLD` prints the highest term, and then "
+    "the highest entry. There, run `hraft recover OLD DIR`, and with systemd `chown -R hraft: DIR`. Start that node, and then "
+    "all other nodes with its address in --join: docs/recovery.md#quorum-lost",
     "If you meant to keep this cluster, move the directories of the other cluster away. Run `hraft members replace` for each of "
     "its nodes that is a member here, and start its nodes with empty directories and --join. But if the other cluster is the "
     "later one and has granted locks, recover this cluster instead, or fencing tokens decrease.",
-    "If the other cluster is a staging copy, remove its address from --join on all nodes before you start the copy again.",
+    "If the other cluster is a staging copy, correct --join on all nodes, and restart them, before you start the copy again.",
 )
 
 
