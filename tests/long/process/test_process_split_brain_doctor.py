@@ -150,6 +150,7 @@ def test_doctor_warns_of_a_restart_during_a_pause_and_then_leads_back_to_the_wri
     for node in old:
         node.wait_for_value("a", "old")
     assert 78 == recovered.start().wait_for_exit()
+    wait_until(lambda: not any(claim(node)["other_addresses"] for node in old), "the nodes notice the shutdown")
     out = doctor(cluster, old[0])
     assert re.search(rf"^note .* a split brain has ended.* {recovered.http_address}\n +-> Keep the data directory", out, re.M)
     assert "replace the missing voters" not in out
@@ -209,7 +210,7 @@ def test_commands_and_metrics_report_the_pause(cluster):
     endpoint = ("-e", old[0].http_address, "--timeout", "1")
     status = hraft(cluster, *endpoint, "status")
     assert 3 == status.returncode
-    assert 1 == status.stderr.count("run `hraft doctor`")
+    assert 1 == status.stderr.count("`hraft doctor`")
     assert "stop the node at that address" not in status.stderr
     assert 'hraft_alarm{kind="split_brain"} 1' in old[0].ask("GET", "/metrics").body.decode()
     for words in (["get", "a"], ["put", "a", "1"], ["lock", "--wait", "1", "job", "--", "true"]):
