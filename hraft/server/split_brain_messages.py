@@ -51,6 +51,7 @@ def shutdown_advice(own: ClusterClaim, other: ClusterClaim) -> str:
     sentences = [
         "both come from the same data, and only one may serve.",
         keep,
+        "No node will start with this directory again.",
         *_origins(own, other),
         "To join the other cluster, move this directory away, run `hraft members replace` if this node was a member there, and "
         "start the node with an empty data directory.",

@@ -345,11 +345,13 @@ def _check_second_recovery(case, run, folder, kept, others):
     members = run.clusters()[kept]
     run.stop(others)
     run.stop(list(run.supervised))
+    run.run(4.0, is_writing=False)  # The client's last write must expire, or it would make the recovered node used.
     plans = {number: planned_recovery(str(folder / str(number)), None) for number in members}
     survivor = max(members, key=lambda number: (plans[number].state.last.term, plans[number].state.last.index))
     (folder / str(survivor)).rename(folder / "moved")
     planned_recovery(str(folder / "moved"), None).carry_out(str(folder / str(survivor)))
-    run.start(survivor, options_of(survivor, case.old_count))
+    # The manual says to list all old machines. A node cannot detect a cluster that has no address in its --join.
+    run.start(survivor, join(*range(len(case.directories))))
     run.run(4.0, is_writing=False)
     for number in others if case.slip == "discarded" else set(members) - {survivor}:
         run.start(number)

@@ -445,12 +445,11 @@ def test_the_address_of_the_other_cluster_is_reported_until_a_member_responds_th
     assert [["10.0.0.1:11000"]] * 2 == former_addresses()
 
     (tmp_path / "0").rename(tmp_path / "kept")
-    refused = start(0)
-    assert [["10.0.0.1:11000"]] * 2 == former_addresses()
-    refused.kill()
-    shutil.rmtree(tmp_path / "0")
     assert 200 == ask(network, 1, "DELETE", "/v1/cluster/members/10.0.0.1:12000", 1.0)[0]
-    start(0, options=["--id", "new", *join(1)])
+    new = start(0, options=["--id", "new", *join(1)])
+    raft_port = new.factories.pop(12000)  # The leader admits no node that it cannot reach.
+    assert [["10.0.0.1:11000"]] * 2 == former_addresses()
+    new.factories[12000] = raft_port
     network.run(3.0)
     assert [[], []] == former_addresses()
     assert production.is_running
