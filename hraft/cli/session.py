@@ -41,6 +41,7 @@ from hraft.client.errors import (
 )
 from hraft.client.results import ClusterView
 from hraft.client.routing.caller import FULL_NODE_CODES, Caller
+from hraft.client.routing.clusters import SPLIT_BRAIN
 from hraft.client.routing.urls import parse_endpoint
 from hraft.errors import BadUserFile, HraftError, printable
 
@@ -210,10 +211,10 @@ class Session:
         detail = " ".join((errors.format_error(error) if isinstance(error, OSError) else str(error)).split())
         if advice:
             detail += f"; {advice}"
-        elif isinstance(error, Unavailable) and isinstance(error.__cause__, Refused) and error.__cause__.code in FULL_NODE_CODES:
+        elif isinstance(error, Unavailable) and _code_of_cause(error) in FULL_NODE_CODES:
             detail += f"; {_MAKE_ROOM}"
-        # The message of a split-brain error normally contains its own advice, so none is added to it.
-        elif isinstance(error, (Unavailable, BadResponse)) and "503 split brain: " not in detail:
+        # The message of a split brain error contains its own advice, so none is added to it.
+        elif isinstance(error, (Unavailable, BadResponse)) and _code_of_cause(error) != SPLIT_BRAIN:
             detail += f"; {_CHECK_CERTIFICATES if 'certificate' in detail else CHECK_ENDPOINTS}"
         elif isinstance(error, LoginNeeded) and self.credentials is None:
             detail = f"authentication required: {_PASS_CREDENTIALS}"
@@ -228,6 +229,14 @@ class Session:
         else:
             print_error(f"hraft: {errors.printable(detail)}")
         sys.exit(code)
+
+
+def _code_of_cause(error: BaseException) -> str | None:
+    """Return the error code of the node's response that has caused `error`, directly or through other errors, or None."""
+    cause = error.__cause__
+    while cause is not None and not isinstance(cause, Refused):
+        cause = cause.__cause__
+    return None if cause is None else cause.code
 
 
 def run_blocking(session: Session, credentials: Credentials | None, body: Body) -> Any:

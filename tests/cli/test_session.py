@@ -87,3 +87,19 @@ def test_a_full_node_is_not_taken_for_one_that_is_down(code: str, advice: str) -
     result, _ = run(DoubleClient(get=failures[0].value), "get", "a")
     assert 3 == result.exit_code
     assert result.stderr.endswith(f"{advice}\n")
+
+
+@pytest.mark.parametrize("is_first_request_lost", [False, True])
+@pytest.mark.parametrize("name", ["get", "put"])
+def test_a_paused_node_is_recognized_by_its_error_code(name: str, is_first_request_lost: bool) -> None:
+    """The node's message has its own advice, which must not be followed by advice to check whether the nodes are running."""
+    cluster = FakeCluster()
+    if is_first_request_lost:
+        cluster.faults.append(cluster.lose_request)
+    cluster.faults.extend([cluster.say(503, "split_brain", "not done", detail="do not restart")] * 1000)
+    client, failures = client_on(cluster, deadline_seconds=2), []
+    Deferred.fromCoroutine(client.get("a") if name == "get" else client.put("a", "1")).addErrback(failures.append)
+    cluster.advance(3, 0.05)
+    result, _ = run(DoubleClient(get=failures[0].value), "get", "a")
+    assert 3 == result.exit_code
+    assert result.stderr.endswith("do not restart\n")

@@ -8,6 +8,9 @@ a majority.
 The check runs in the background, and always gives each node its full timeout. So a call with a short deadline cannot mistake a
 slow node for a lost node, and a later call can use the result. All nodes are asked at once, because they may all be unreachable
 from behind a load balancer, and their timeouts could then add up to more than the deadline of a call.
+
+If the client cannot start a thread, the calling thread asks the nodes one after another. The call may then exceed its deadline,
+because a check that ended at a short deadline would never find that unresponsive nodes are lost.
 """
 
 from __future__ import annotations
@@ -41,7 +44,9 @@ class ClusterLoss:
         self._running_until = -inf
 
     async def is_lost(self, other_url: str, deadline: float, scope: Scope) -> bool:
-        """Return whether the client's cluster is known to be gone. Start a check if needed; wait at most until `deadline`.
+        """Return whether the client's cluster is known to be gone. Start a check if needed.
+
+        Wait for a check in the background at most until `deadline`. A check in the calling thread always runs to its end.
 
         `other_url` is the node that has responded from the related cluster. The check skips that node.
         """
@@ -50,14 +55,18 @@ class ClusterLoss:
         if not urls or self.lost_cluster == cluster:
             return True
         ended = self._ended
-        with suppress(NoThread):
-            if ended is None or ended.is_set() or driver.seconds() > self._running_until:
-                ended = driver.latch()
-                possibly_alive = set(urls)
-                for url in urls:
-                    driver.start(partial(self._check_node, cluster, url, possibly_alive, ended))
-                self._ended, self._running_until = ended, driver.seconds() + CLIENT_MEMBER_CHECK_SECONDS
-            await scope.pause(min(deadline, self._running_until + CLIENT_MEMBER_CHECK_SECONDS) - driver.seconds(), ended)
+        if ended is None or ended.is_set() or driver.seconds() > self._running_until:
+            ended = driver.latch()
+            possibly_alive = set(urls)
+            for url in urls:
+                check = partial(self._check_node, cluster, url, possibly_alive, ended)
+                try:
+                    driver.start(check)
+                except NoThread:
+                    if not ended.is_set():  # Once a node has reported a majority, the other nodes need not be asked.
+                        await check()
+            self._ended, self._running_until = ended, driver.seconds() + CLIENT_MEMBER_CHECK_SECONDS
+        await scope.pause(min(deadline, self._running_until + CLIENT_MEMBER_CHECK_SECONDS) - driver.seconds(), ended)
         return self.lost_cluster == cluster
 
     async def _check_node(self, cluster: str | None, url: str, possibly_alive: set[str], ended: Latch) -> None:

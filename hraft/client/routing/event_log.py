@@ -1,6 +1,7 @@
 """Client logging, to the standard library logger "hraft".
 
-Outages, leader changes and reconnected watches are each logged at most once a minute. Other messages are not rate-limited.
+Outages, leader changes, reconnected watches and moves to another cluster are each logged at most once a minute. Other messages
+are not rate-limited.
 """
 
 from __future__ import annotations
@@ -60,6 +61,11 @@ class EventLog:
             if self._leader is not None:
                 self.write("info", "the leader has changed from %s to %s", self._leader, url)
             self._leader = url
+
+    def moved(self, old_cluster: str, new_cluster: str, url: str) -> None:
+        """Log that the client has switched to another cluster. Behind a load balancer, that can happen with each request."""
+        if self._is_due("moved"):
+            self.write("warning", "this client has left cluster %s, and now uses cluster %s at %s", old_cluster, new_cluster, url)
 
     def watch_resumed(self, old_url: str, url: str, revision: int | None) -> None:
         """Log that a watch has reconnected."""

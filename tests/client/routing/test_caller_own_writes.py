@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import logging
+from itertools import cycle
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 
-from hraft.client.errors import LockLost, LoginNeeded, OutcomeUnknown, Refused, Unavailable
+from hraft.client.errors import LockLost, LoginNeeded, OutcomeUnknown, Unavailable
 from hraft.client.routing.scope import CLIENT_REFUSED_SECONDS
 from hraft.client.transactions import Compare, Get, Put
+from hraft.client.wire.messages import Request
 from hraft.kv.commands import RaiseRevision, Set
 from hraft.limits import CLIENT_DEADLINE_SECONDS
 from tests.client.client_cases import client_on
@@ -23,17 +25,22 @@ from tests.client.routing.caller_own_writes_cases import (
     SOON_SECONDS,
     UNRELATED,
     assert_split_brain,
+    conditions,
     network,
     writer,
 )
 from tests.support.fake_cluster import Response
 
 #: The fixtures that pytest must find in this module.
-__all__ = ["network"]
+__all__ = ["conditions", "network"]
 
 
 def warnings_in(caplog):
     return [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
+
+
+def move_warning(old, new, number):
+    return f"this client has left cluster {old}, and now uses cluster {new} at http://node{number}:11000"
 
 
 # --- the older cluster is refused -------------------------------------------------------------------
@@ -156,18 +163,18 @@ def test_a_write_in_a_batch_binds_the_client(network):
     assert_split_brain(network.name_for(client))
 
 
-def test_a_cluster_that_was_acceptable_is_refused_after_a_write_to_a_later_one(network):
-    network.place(OLD, None, None)
-    client = writer(network)
+def test_a_cluster_that_was_acceptable_is_refused_after_a_write_to_a_later_one(network, conditions):
+    network.place(OLD, OLD, OLD)
+    client = conditions.client()
     network.place(RESTORED, None, None)
-    assert RESTORED == network.name_for(client)
+    assert RESTORED == conditions.name_for(client)
     network.place(RECOVERED, None, None)
-    assert RECOVERED == network.name_for(client)
+    assert RECOVERED == conditions.name_for(client)
     network.backends[OLD].apply(RaiseRevision(REVISIONS[RESTORED]))
     network.place(OLD, None, None)
-    assert 2 == network.run(client.increment("counter"))
-    network.place(RECOVERED, None, None)
-    assert_split_brain(network.name_for(client))
+    assert conditions.run(CALLS["put"], client).revision > REVISIONS[RESTORED]
+    network.place(RECOVERED, RECOVERED, RECOVERED)
+    assert_split_brain(conditions.name_for(client))
 
 
 # --- the client continues where it can --------------------------------------------------------------
@@ -182,11 +189,49 @@ def test_the_client_continues_after_a_restore(network, name):
     assert RESTORED == client._caller.endpoints.cluster
 
 
-def test_a_user_without_permission_for_the_revision_check_continues_after_a_restore(network):
-    client = writer(network)
+def test_a_client_with_one_endpoint_continues_after_a_restore(network, conditions):
+    network.place(OLD, OLD, OLD)
+    client = conditions.client(network.nodes[0])
+    network.place(RESTORED, None, None)
+    assert 1 == conditions.run(CALLS["increment"], client)
+
+
+def test_a_corrected_request_goes_to_the_same_node_at_once_but_only_once(network):
+    """A load balancer in front of two clusters can reject each attempt."""
+    client = writer(network, network.nodes[0], deadline_seconds=1.0)
+    network.received.clear()
+    clusters = cycle([UNRELATED, RECOVERED])
+    problem = {"code": "wrong_cluster", "outcome": "not done"}
+    network.faults.extend([lambda received: succeed(Response(421, problem, {"X-Hraft-Cluster": next(clusters)}))] * 10)
+    Deferred.fromCoroutine(client._caller.call(Request("PUT", "/v1/kv/a", body=b"1", is_write=True)))
+    network.advance(0)
+    assert [RECOVERED, UNRELATED] == [each.headers["x-hraft-cluster"] for each in network.received]
+
+
+def test_a_move_to_another_cluster_is_logged_at_most_once_a_minute(network, caplog):
+    client = client_on(network, network.nodes[0])
+    for name in (RECOVERED, RESTORED, UNRELATED, RESTORED):
+        network.place(name, None, None)
+        assert name == network.name_for(client)
+    network.advance(60)
+    network.place(OLD, None, None)
+    assert OLD == network.name_for(client)
+    assert [move_warning(RECOVERED, RESTORED, 0), move_warning(RESTORED, OLD, 0)] == warnings_in(caplog)
+
+
+def test_a_move_before_the_first_write_is_logged(network, caplog):
+    client = client_on(network)
+    assert RECOVERED == network.name_for(client)
+    network.place(UNRELATED, None, None)
+    assert 1 == network.run(client.increment("counter"))
+    assert [move_warning(RECOVERED, UNRELATED, 0)] == warnings_in(caplog)
+
+
+def test_a_user_without_permission_for_the_revision_check_continues_after_a_restore(network, conditions):
+    client = conditions.client()
     network.place(RESTORED, None, None)
     network.override(0, 403, "forbidden", REVISIONS[RESTORED], only_if=lambda received: received.path == "/v1/kv")
-    assert 1 == network.run(client.increment("counter"))
+    assert 1 == conditions.run(CALLS["increment"], client)
 
 
 @pytest.mark.parametrize("name", ["get", "put"])
@@ -200,11 +245,11 @@ def test_credentials_that_a_restore_has_lost_are_tried_only_once(network, name):
     assert 1 == sum(each.method == "GET" for each in network.received)
 
 
-def test_a_cluster_at_exactly_the_revision_of_the_last_write_is_accepted(network):
-    client = writer(network)
+def test_a_cluster_at_exactly_the_revision_of_the_last_write_is_accepted(network, conditions):
+    client = conditions.client()
     network.backends[OLD].apply(RaiseRevision(network.backends[RECOVERED].store.revision))
     network.place(OLD, None, None)
-    assert OLD == network.name_for(client)
+    assert OLD == conditions.name_for(client)
 
 
 def test_an_unrelated_cluster_replaces_the_own_one_as_before(network):
@@ -328,23 +373,24 @@ def test_an_open_watch_leaves_the_older_cluster_after_a_write_to_the_later_one(n
     assert RECOVERED == mirror["name"].text
 
 
-def test_the_mirror_of_a_reader_goes_back_with_one_warning(network, caplog):
+def test_the_mirror_of_a_reader_goes_back_with_a_warning(network, caplog):
     mirror = network.run(client_on(network).mirror("").__aenter__())
     network.place(OLD, OLD, OLD)
     network.advance(SOON_SECONDS, 0.05)
     assert OLD == mirror["name"].text
     assert [
+        move_warning(RECOVERED, OLD, 1),
         f"the mirror of '' has gone back from revision 1000001 of cluster {RECOVERED} to revision 11 of cluster {OLD}, "
-        "and now has older data"
+        "and now has older data",
     ] == warnings_in(caplog)
 
 
-def test_a_mirror_follows_a_restore_without_a_warning(network, caplog):
+def test_a_mirror_follows_a_restore_and_only_the_move_is_logged(network, caplog):
     mirror = network.run(writer(network).mirror("").__aenter__())
     network.place(RESTORED, RESTORED, RESTORED)
     network.advance(SOON_SECONDS, 0.05)
     assert RESTORED == mirror["name"].text
-    assert [] == warnings_in(caplog)
+    assert [move_warning(RECOVERED, RESTORED, 1)] == warnings_in(caplog)
 
 
 def test_the_watch_of_a_reader_ends_with_a_warning(network, caplog):
@@ -352,37 +398,10 @@ def test_the_watch_of_a_reader_ends_with_a_warning(network, caplog):
     network.place(OLD, OLD, OLD)
     assert "bad_revision" == network.run(watch.__anext__()).code
     assert [
+        move_warning(RECOVERED, OLD, 1),
         f"a watch cannot continue after revision 1000001 of cluster {RECOVERED}: http://node1:11000 belongs to cluster {OLD}, "
-        "which has older data"
+        "which has older data",
     ] == warnings_in(caplog)
-
-
-@pytest.mark.parametrize("has_written", [True, False])
-@pytest.mark.parametrize(
-    ("claim", "stays"),
-    [
-        pytest.param({"has_leader": False, "has_majority": True}, True, id="election"),
-        pytest.param({"has_leader": True}, True, id="earlier release"),
-        pytest.param({"has_leader": True, "is_paused": True, "is_serving": True}, True, id="paused"),
-        pytest.param({"has_leader": True, "is_paused": True, "is_serving": False}, False, id="waiting"),
-        pytest.param({"has_leader": False, "has_majority": False}, False, id="majority lost"),
-    ],
-)
-def test_a_client_stays_with_a_cluster_that_has_a_majority(network, has_written, claim, stays):
-    """A restore by mistake has a higher revision than production, and must not get its clients during an election."""
-    network.place(OLD, OLD, OLD)
-    client = writer(network) if has_written else client_on(network)
-    assert OLD == network.name_for(client)
-    network.place(RESTORED, OLD, None)
-    network.override(1, 503, "no_leader")
-    network.claims[network.nodes[1]] = claim
-    restored_entries_count = network.backends[RESTORED].index
-    outcomes = [network.run(call, CLIENT_DEADLINE_SECONDS + 1) for call in (client.get("name"), client.put("a", "1"))]
-    if stays:
-        assert all(isinstance(outcome, Unavailable | Refused) for outcome in outcomes), outcomes
-        assert restored_entries_count == network.backends[RESTORED].index
-        network.overrides.clear()
-    assert (OLD if stays else RESTORED) == network.name_for(client)
 
 
 def delay_discovery(network, seconds):

@@ -5,22 +5,25 @@ from __future__ import annotations
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraft.client.errors import OutcomeUnknown
+from hraft.client.errors import OutcomeUnknown, Refused, Unavailable
 from hraft.client.transactions import Compare, Delete, Increment, Put, Txn
 from hraft.limits import CLIENT_DEADLINE_SECONDS
 from tests.client.client_cases import client_on
 from tests.client.routing.caller_own_writes_cases import (
     CALLS,
     OLD,
+    RECOVERED,
+    RESTORED,
     SOON_SECONDS,
     assert_split_brain,
+    conditions,
     network,
     run_job,
     writer,
 )
 
 #: The fixtures that pytest must find in this module.
-__all__ = ["network"]
+__all__ = ["conditions", "network"]
 
 
 @pytest.mark.parametrize("idempotent", [True, False])
@@ -101,3 +104,42 @@ def test_a_job_that_waits_for_its_lock_fails(network):
     network.place(None, OLD, OLD)
     network.advance(2 * CLIENT_DEADLINE_SECONDS)
     assert_split_brain(errors[0].value)
+
+
+@pytest.mark.parametrize("name", ["get", "put"])
+@pytest.mark.parametrize("has_written", [True, False])
+@pytest.mark.parametrize("number", [0, 2])
+def test_the_client_continues_with_the_only_machine_that_is_left(network, conditions, name, has_written, number):
+    network.place(OLD, OLD, OLD)
+    client = conditions.client(has_written=has_written)
+    network.place(*(RECOVERED if each == number else None for each in range(3)))
+    result = conditions.run(CALLS[name], client)
+    assert result is not None and not isinstance(result, Exception), result
+    assert RECOVERED == client._caller.endpoints.cluster
+
+
+@pytest.mark.parametrize("has_written", [True, False])
+@pytest.mark.parametrize(
+    ("claim", "stays"),
+    [
+        pytest.param({"has_leader": False, "has_majority": True}, True, id="election"),
+        pytest.param({"has_leader": True}, True, id="earlier release"),
+        pytest.param({"has_leader": True, "is_paused": True, "is_serving": True}, True, id="paused"),
+        pytest.param({"has_leader": True, "is_paused": True, "is_serving": False}, False, id="waiting"),
+        pytest.param({"has_leader": False, "has_majority": False}, False, id="majority lost"),
+    ],
+)
+def test_a_client_stays_with_a_cluster_that_has_a_majority(network, conditions, has_written, claim, stays):
+    """A restore by mistake has a higher revision than production, and must not get its clients during an election."""
+    network.place(OLD, OLD, OLD)
+    client = conditions.client(has_written=has_written)
+    network.place(RESTORED, OLD, None)
+    network.override(1, 503, "no_leader")
+    network.claims[network.nodes[1]] = claim
+    restored_entries_count = network.backends[RESTORED].index
+    outcomes = [conditions.run(CALLS[name], client) for name in ("get", "put")]
+    if stays:
+        assert all(isinstance(outcome, Unavailable | OutcomeUnknown | Refused) for outcome in outcomes), outcomes
+        assert restored_entries_count == network.backends[RESTORED].index
+        network.overrides.clear()
+    assert (OLD if stays else RESTORED) == conditions.name_for(client)
