@@ -76,6 +76,15 @@ def test_keeping_the_original_cluster_needs_a_recovery_after_the_restored_nodes_
     assert "docs/recovery.md#two-clusters" in out
 
 
+def test_a_node_that_is_recovered_again_gets_the_addresses_of_both_clusters():
+    """Otherwise, that node cannot detect a discarded node that starts with its old directory, and both can serve."""
+    steps = steps_to_keep("A", doctor(both_paused(), "n1"))
+    after_a_pause = doctor(resumed(), "n1").partition("If you meant to keep the other cluster")[2].partition("->")[0]
+    for advice in (steps, after_a_pause):
+        assert "--join must list the HTTP addresses of all machines of both clusters" in advice
+        assert "omit --bootstrap-expect" in advice
+
+
 def test_keeping_the_earlier_of_two_restores_needs_a_recovery():
     machines = Machines()
     machines.add(RESTORED, "n0", sees="n1", is_paused=True)

@@ -11,7 +11,7 @@ from typing import Final
 
 from hraft.cli.operating.doctor.findings import Finding, Level
 from hraft.cli.operating.doctor.node_reports import NodeReport, by_cluster, former_other_urls
-from hraft.cli.operating.doctor.split_brain import MANUAL
+from hraft.cli.operating.doctor.split_brain import MANUAL, START_RECOVERED_NODE
 from hraft.net.addresses import place_of
 
 _KEEP: Final = (
@@ -21,8 +21,8 @@ _KEEP: Final = (
 _CHOICES: Final = (
     "If you meant to keep the other cluster, stop all nodes of this cluster, and rename the data directory DIR of each node of "
     "both clusters to OLD. Choose the node of the other cluster for which `hraft recover OLD` prints the highest term, and then "
-    "the highest entry. There, run `hraft recover OLD DIR`, and with systemd `chown -R hraft: DIR`. Start that node, and then "
-    "all other nodes with its address in --join: docs/recovery.md#quorum-lost",
+    "the highest entry. There, run `hraft recover OLD DIR`, and with systemd `chown -R hraft: DIR`. "
+    f"{START_RECOVERED_NODE} Then start all other nodes with its address in --join: docs/recovery.md#quorum-lost",
     "If you meant to keep this cluster, move the directories of the other cluster away. Run `hraft members replace` for each of "
     "its nodes that is a member here, and start its nodes with empty directories and --join. But if the other cluster is the "
     "later one and has granted locks, recover this cluster instead, or fencing tokens decrease.",
