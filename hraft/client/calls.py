@@ -366,7 +366,7 @@ class Calls:
         deadline = self._deadline(within_seconds)
         if self._new_watches:
             for watch in tuple(self._new_watches):
-                await watch.mark()
+                await watch.mark_before_write(deadline, self._scope)
                 self._new_watches.pop(watch, None)
         if self._sessions is None:
             return await self._call(replace(request, is_write=True, is_repeatable=False), deadline)

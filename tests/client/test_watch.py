@@ -8,6 +8,7 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.error import ConnectError, ConnectionLost
+from twisted.internet.task import deferLater
 
 from hraft.client import watch_stream as watch_module
 from hraft.client.errors import BadResponse, Compacted, Refused, Unavailable
@@ -96,6 +97,13 @@ class WatchTests(ClientTestCase):
         self.assertNoResult(waiting)
         watch.close()
         self.failureResultOf(waiting, StopAsyncIteration)
+
+    def test_a_watch_without_a_block_gets_the_next_write_although_the_nodes_are_slow(self) -> None:
+        watch = self.client.watch("a")
+        self.cluster.faults.extend([lambda received: deferLater(self.cluster.clock, 1.5, self.cluster.answer, received)] * 3)
+        written = self.done(self.client.put("a", "1"), 10)
+        self.assertEqual(written.revision, self.done(watch.__anext__(), 10).revision)
+        watch.close()
 
     def test_history_that_is_gone(self) -> None:
         """Compacted is raised at the start, during the watch, and after a reconnection."""
