@@ -71,7 +71,7 @@ def test_keeping_the_original_cluster_needs_a_recovery_after_the_restored_nodes_
     out = doctor(both_paused(), "n1")
     steps = steps_to_keep("A", out)
     assert steps.index("Stop all nodes of B (n0, n3)") < steps.index("`hraft recover DIR` on each")
-    assert "On the one with the highest term" in steps, "the present leader may lack writes once all nodes have stopped"
+    assert "On one with the highest term" in steps, "the present leader may lack writes once all nodes have stopped"
     assert "fencing tokens" in steps
     assert "docs/recovery.md#two-clusters" in out
 

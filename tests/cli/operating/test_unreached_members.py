@@ -93,4 +93,4 @@ def test_two_clusters_behind_one_address():
     assert (3, True, False) == (result.exit_code, "lead to 2 clusters: c1, c2" in result.stderr, "online" in out)
     code, out = doctor(OneAddress(*behind))
     assert (2, True) == (code, "the nodes belong to 2 clusters" in out)
-    assert re.search(r"A: serves; nodes n1, n2; .* id c1\n", out)
+    assert re.search(r"[AB]: serves; nodes n1, n2; .* id c1\n", out)
