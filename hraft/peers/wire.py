@@ -6,7 +6,9 @@ fields, so this module does not have to declare each message again.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from struct import Struct
 from typing import Any, Generic, TypeVar, get_args
 from zlib import crc32
@@ -20,7 +22,7 @@ from hraft.peers import interface
 from hraft.peers.interface import Checksummed
 from hraft.raft import types
 from hraft.raft.codec import decode_entries, decode_snapshot, encode_entries, encode_snapshot
-from hraft.raft.types import APPEND_BYTES, Entry, Snapshot
+from hraft.raft.types import APPEND_BYTES, AppendEntries, AppendEntriesResponse, Entry, Snapshot
 
 #: The maximum size of an AMP message (box). It must hold the largest log entry plus a full AppendEntries message.
 PEER_FRAME_BYTES = ENTRY_BYTES + APPEND_BYTES + 64 * 1024
@@ -255,6 +257,11 @@ MESSAGE_CODECS: dict[bytes, BoxCodec[Any]] = {message.__name__.encode(): BoxCode
 
 def encode_message(message: object) -> bytes:
     """Serialize a Raft message or a snapshot chunk. Raises BadMessage if it is too large or a string is not valid Unicode."""
+    return _encode_common_message(message) or encode_any_message(message)
+
+
+def encode_any_message(message: object) -> bytes:
+    """Return the same bytes as `encode_message`, but always encode the fields one by one."""
     name = type(message).__name__
     command = name.encode()
     data = serialized({b"_command": command, **MESSAGE_CODECS[command].encode(message)})
@@ -273,3 +280,87 @@ def decode_message(box: dict[bytes, bytes]) -> Any:
         return codec.decode(box)
     except BadMessage as error:
         raise BadMessage(f"{name.decode()}: {error}") from error
+
+
+# --- the fast path for common messages --------------------------------------------------------------
+# Nearly all messages are an AppendEntries or a successful response. Their boxes differ only in five numbers and in the entries,
+# so one template can write such a box and one regular expression can read it. This saves a quarter of the bytecodes of a put.
+# The bytes are the same as those of the general code above, which handles all other messages and reports all errors.
+
+
+@lru_cache(maxsize=64)  # Consecutive messages repeat most of their numbers.
+def _number_with_length(number: int) -> bytes:
+    digits = b"%d" % number
+    return _pack_length(len(digits)) + digits
+
+
+#: Matches a length and a number with that many digits. A zero byte follows each value, because keys are shorter than 256 bytes.
+#: The pattern accepts at most 18 digits, so the number cannot exceed `_COUNT_MAX`.
+_NUMBER_PATTERN = rb"\x00(?=%b).(\d+)" % b"|".join(rb"\x%02x\d{%d}\x00" % (length, length) for length in range(1, 19))
+#: Matches a length and the entries, which are JSON and so contain no zero byte. The caller must check the length.
+_ENTRIES_PATTERN = rb"(..)([^\x00]*)"
+#: Marks the numbers that vary in the example for `_layout_of`.
+_ANY = _COUNT_MAX
+
+
+def _layout_of(example: object) -> tuple[bytes, re.Pattern[bytes]]:
+    """Return a template and a pattern for the boxes that differ from `example` only in its entries and its `_ANY` numbers."""
+    template = pattern = b""
+    for key, value in next(BoxParser(PEER_FRAME_BYTES).feed(encode_any_message(example))).items():
+        key_part, value_part = _pack_length(len(key)) + key, _pack_length(len(value)) + value
+        if key == b"entries":
+            value_part, value_pattern = b"%b%b", _ENTRIES_PATTERN
+        elif value == _encode_count(_ANY):
+            value_part, value_pattern = b"%b", _NUMBER_PATTERN
+        else:
+            value_pattern = re.escape(value_part)
+        template += key_part + value_part
+        pattern += re.escape(key_part) + value_pattern
+    return template + b"\0\0", re.compile(pattern + b"\0\0", re.DOTALL)
+
+
+_APPEND_TEMPLATE, _APPEND_PATTERN = _layout_of(AppendEntries(_ANY, _ANY, _ANY, (), _ANY, _ANY))
+_SUCCESS_TEMPLATE, _SUCCESS_PATTERN = _layout_of(AppendEntriesResponse(_ANY, True, _ANY, _ANY, 0, 0, _ANY, _ANY))
+
+
+def _encode_common_message(message: object) -> bytes | None:
+    """Serialize a common message. Return None for any other message."""
+    if type(message) is AppendEntries:
+        lines = encode_entries(message.entries) if message.entries else b""
+        if len(lines) <= _VALUE_BYTES:
+            return _APPEND_TEMPLATE % (
+                _number_with_length(message.term),
+                _number_with_length(message.prev_log_index),
+                _number_with_length(message.prev_log_term),
+                _pack_length(len(lines)),
+                lines,
+                _number_with_length(message.leader_commit),
+                _number_with_length(message.read_round),
+            )
+    elif type(message) is AppendEntriesResponse and message.success:
+        has_other_fields = message.conflict_index or message.conflict_term or message.is_behind
+        if not has_other_fields:
+            numbers = message.term, message.prev_log_index, message.match_index, message.last_log_index, message.read_round
+            return _SUCCESS_TEMPLATE % tuple(map(_number_with_length, numbers))
+    return None
+
+
+def match_common_message(data: bytes, start: int) -> tuple[AppendEntries | AppendEntriesResponse, int] | None:
+    """Return the common message whose box begins at `start`, and the position at which the box ends.
+
+    Return None if the box is incomplete, invalid, or of another kind. The caller must then pass the data to a `BoxParser`.
+    """
+    if found := _SUCCESS_PATTERN.match(data, start):
+        term, prev_log_index, match_index, last_log_index, read_round = map(int, found.groups())
+        return AppendEntriesResponse(term, True, prev_log_index, match_index, 0, 0, last_log_index, read_round), found.end()
+    if found := _APPEND_PATTERN.match(data, start):
+        length, lines = found.group(4, 5)
+        if len(lines) != int.from_bytes(length, "big"):
+            return None
+        try:
+            entries = _decode_entries(lines)
+        except (BadMessage, FormatUnknown, UnicodeDecodeError):
+            return None
+        term, prev_log_index, prev_log_term, leader_commit, read_round = map(int, found.group(1, 2, 3, 6, 7))
+        return AppendEntries(term, prev_log_index, prev_log_term, entries, leader_commit, read_round), found.end()
+    return None

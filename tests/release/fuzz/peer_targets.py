@@ -39,7 +39,9 @@ from hraft.peers.interface import (
     StateHash,
 )
 from hraft.peers.listener import PEER_HELLO_TIMEOUT_SECONDS, AcceptedConnections
-from hraft.peers.wire import MESSAGE_CODECS, BoxCodec, BoxParser, decode_message, encode_message, serialized
+from hraft.peers.wire import MESSAGE_CODECS, BoxCodec, BoxParser, decode_message, encode_any_message, encode_message, serialized
+from hraft.raft.types import AppendEntries, AppendEntriesResponse, TimeoutNow
+from tests.peers.wire_cases import entry, received, received_by_general_parser
 from tests.release.fuzz.target import Target, expect, same
 from tests.release.fuzz.values import value_of
 
@@ -101,6 +103,20 @@ def _arguments(data: bytes) -> None:
         except BadMessage:
             continue
         same(message, decode_message(boxes_in(encode_message(message))[0][0]), "a message's own bytes, read")
+
+
+# --- the fast path for common messages ------------------------------------------------------------
+
+
+def _common_messages(data: bytes) -> None:
+    """Send the input at once, and in two packets that are divided at a position that depends on the input."""
+    cut = sum(data) % (len(data) + 1)
+    for packets in ([data], [data[:cut], data[cut:]]):
+        events = received(packets)
+        same(received_by_general_parser(packets), events, "the result of the fast path")
+        for kind, message in events:
+            if kind == "message":
+                same(encode_any_message(message), encode_message(message), "the bytes of the fast path")
 
 
 # --- whole connections ----------------------------------------------------------------------------
@@ -250,6 +266,17 @@ def message_samples() -> list[bytes]:
     return [encode_message(value_of(kind, random)) for kind in kinds for _ in range(3)]
 
 
+def _common_samples() -> list[bytes]:
+    random = Random("common messages")
+    single = []
+    for number in (0, 7, 4711, 10**9, 10**18 - 1, 10**18):
+        single.append(encode_message(AppendEntriesResponse(3, True, number, number + 1, 0, 0, number + 2, 5)))
+        for entries in ((), (entry(number + 1),), (entry(number + 1), entry(number + 2, size_bytes=300))):
+            single.append(encode_message(AppendEntries(7, number, 6, entries, number, 5)))
+    single.append(encode_message(TimeoutNow(7)))
+    return [*single, *(b"".join(random.choices(single, k=3)) for _ in range(10))]
+
+
 def _box_samples() -> list[bytes]:
     random = Random("boxes")
     asked, answers = [], []
@@ -269,6 +296,7 @@ def _box_samples() -> list[bytes]:
 TARGETS = (
     Target("boxes", "a stream of AMP boxes, whole and in parts", _boxes, _box_samples),
     Target("arguments", "boxes, read as every command's question and answer", _arguments, _box_samples),
+    Target("common-messages", "Raft messages, read with and without the fast path", _common_messages, _common_samples),
     Target("accepted", "what a peer says that dialled this node", _accepted, _box_samples),
     Target("dialled", "what a peer answers that this node dialled", _dialled, _box_samples),
 )

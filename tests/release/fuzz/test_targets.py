@@ -91,6 +91,7 @@ PLANTED: dict[str, tuple[str, Any]] = {
     "store-snapshot": ("hraft.kv.snapshot.LogCorrupted", KeyError),
     "boxes": ("hraft.peers.wire.BadMessage", KeyError),
     "arguments": ("hraft.peers.wire.BadMessage", KeyError),
+    "common-messages": ("hraft.peers.wire._number_with_length", lambda number: b"\0\1%d" % number),
     "accepted": ("hraft.peers.connection.BadMessage", KeyError),
     "dialled": ("hraft.peers.connection.BadMessage", KeyError),
     "step": ("hraft.raft.node.BadMessage", KeyError),
