@@ -198,8 +198,10 @@ class Calls:
         if lease is not None and ttl_seconds is not None:
             raise ValueError("pass lease or ttl_seconds, and not both: a key has one lifetime")
         query: list[Pair] = [("lease", str(to_integer(lease, "a lease id")))] if lease is not None else []
-        query += [("ttl", str(to_seconds(ttl_seconds)))] if ttl_seconds is not None else []
-        query += [("prev", None)] if want_previous else []
+        if ttl_seconds is not None:
+            query.append(("ttl", str(to_seconds(ttl_seconds))))
+        if want_previous:
+            query.append(("prev", None))
         headers = (("If-None-Match", "*"),) if if_absent else if_match(if_revision)
         key = to_bytes(key, "a key")
         request = Request("PUT", key_path(key), query_of(query), headers, to_bytes(value, "a value"), is_redirected=True)

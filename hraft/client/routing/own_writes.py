@@ -34,6 +34,9 @@ class OwnWrites:
         #: its write to the set, and then removes all but the newest write of that group. With a plain variable, a slow thread
         #: could overwrite a newer write with its own.
         self._writes: set[tuple[int, str]] = set()
+        #: The ids of all clusters that the client has written to. Most clients have only one, and need not compare ids. An id is
+        #: added before its write, so a thread that reads `_writes` first finds the ids of all those writes here.
+        self._clusters: set[str] = set()
         #: The (cluster id, revision) that `check` has most recently accepted. The client may use that cluster, although its last
         #: write went to a different one.
         self._checked = ("", 0)
@@ -44,13 +47,16 @@ class OwnWrites:
         if cluster is None or revision is None or response.status >= 300:
             return
         if request.path.startswith(_KEY_PATHS) or _CHANGE.search(response.body):
+            self._clusters.add(cluster)
             self._writes.add((revision, cluster))
-            related = [write for write in self._writes.copy() if has_same_ids(write[1], cluster)]
-            self._writes.difference_update(sorted(related)[:-1])
+            related = sorted(self._writes.copy())
+            if len(self._clusters) > 1:
+                related = [write for write in related if has_same_ids(write[1], cluster)]
+            self._writes.difference_update(related[:-1])
 
     def missing_in(self, cluster: str | None) -> tuple[int, str] | None:
         """Return the (revision, cluster id) of a write that `cluster` may be missing, or None if `cluster` is safe to use."""
-        if cluster is None:  # Nodes of early releases report no cluster.
+        if cluster is None or self._clusters <= {cluster}:  # Nodes of early releases report no cluster.
             return None
         checked_cluster, checked_revision = self._checked
         for revision, written_cluster in self._writes.copy():
@@ -72,8 +78,6 @@ class OwnWrites:
         The result is `cluster` if it is safe to use. If `cluster` may be missing the client's last write, the result is the
         cluster of that write, so that `cluster` rejects the request until it has passed `check`.
         """
-        write = self.missing_in(cluster)
         # After a fork, the client has inherited the parent's write history, but has no cluster id until it reaches a node.
-        if cluster is None:
-            write = max(self._writes.copy(), default=None)
+        write = max(self._writes.copy(), default=None) if cluster is None else self.missing_in(cluster)
         return cluster if write is None else write[1]

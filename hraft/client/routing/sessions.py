@@ -125,11 +125,11 @@ class Sessions:
         serial = next(session.serials)
         try:
             has_to_wait = serial > session.last_admitted or session.client_id is None
-            if serial > session.last_admitted and not await self._wait_for_room(session, serial, deadline, scope):
+            if has_to_wait and serial > session.last_admitted and not await self._wait_for_room(session, serial, deadline, scope):
                 return None
             if session.client_id is None:
                 await self._open(session, deadline, scope)
-            if not has_same_ids(began_in, session.cluster) and has_ids(request):
+            if began_in != session.cluster and not has_same_ids(began_in, session.cluster) and has_ids(request):
                 raise LeaseNotFound("another cluster has replaced the one with this lease or revision", WRONG_CLUSTER)
             waited_until = scope.driver.seconds() if has_to_wait else None
             key = (IDEMPOTENCY_KEY, f"{session.client_id}/{serial}")

@@ -111,16 +111,19 @@ def attempt_seconds(
     """
     if is_slow:
         return max(0.0, min(longest_seconds, remaining_seconds / (1 if timeouts_count else 2)))
-    share_seconds = remaining_seconds / (15, 7, 3, 2, 1)[min(timeouts_count, 4)]
-    doubled_seconds = CLIENT_FIRST_ATTEMPT_SECONDS * 2.0 ** min(timeouts_count, 16)
-    # Raise the minimum after two timeouts. If backoff and quick failures use up the call's time, `share_seconds` stops growing,
-    # and a slow node would never get more time.
-    shortest_seconds = CLIENT_SHORTEST_ATTEMPT_SECONDS if timeouts_count < 2 else CLIENT_QUICK_ATTEMPT_SECONDS
-    wanted_seconds = min(max(share_seconds, shortest_seconds), doubled_seconds)
-    if usual_seconds is not None:
-        if not timeouts_count:
+    if timeouts_count:
+        share_seconds = remaining_seconds / (7, 3, 2, 1)[min(timeouts_count, 4) - 1]
+        doubled_seconds = CLIENT_FIRST_ATTEMPT_SECONDS * 2.0 ** min(timeouts_count, 16)
+        # Raise the minimum after two timeouts. If backoff and quick failures use up the call's time, `share_seconds` stops
+        # growing, and a slow node would never get more time.
+        shortest_seconds = CLIENT_SHORTEST_ATTEMPT_SECONDS if timeouts_count < 2 else CLIENT_QUICK_ATTEMPT_SECONDS
+        wanted_seconds = min(max(share_seconds, shortest_seconds), doubled_seconds)
+    else:
+        wanted_seconds = min(max(remaining_seconds / 15, CLIENT_SHORTEST_ATTEMPT_SECONDS), CLIENT_FIRST_ATTEMPT_SECONDS)
+        if usual_seconds is not None:
             load_seconds = calls_count * _SECONDS_PER_CALL + size_bytes * _SECONDS_PER_BYTE
             wanted_seconds = min(wanted_seconds, CLIENT_QUICK_ATTEMPT_SECONDS + load_seconds)
+    if usual_seconds is not None:
         # Wait as long as responses usually take, but at most a quarter of the remaining time, which leaves time for other nodes
         # if this node has become unresponsive. That cap never drops below `CLIENT_QUICK_ATTEMPT_SECONDS`, because close to the
         # deadline a quarter would end each attempt just before its response arrives.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode, b64encode
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any, TypeAlias, TypeVar
 from urllib.parse import quote_from_bytes
 
@@ -471,8 +471,10 @@ def quoted_key(key: bytes) -> str:
     return key.decode() if _PLAIN_KEY.fullmatch(key) else quote_from_bytes(key, safe="/").replace(".", "%2E")
 
 
-def query_of(pairs: Iterable[Pair]) -> str:
+def query_of(pairs: Collection[Pair]) -> str:
     """Return the query string for names and values. None means a name without a value."""
+    if not pairs:
+        return ""
     return "&".join(name if value is None else f"{name}={quote_from_bytes(to_bytes(value), safe='')}" for name, value in pairs)
 
 
