@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 
 from benchmarks.compare import compare
+from benchmarks.cost.command import cost
 from benchmarks.fleet.command import fleet
 from benchmarks.million import million
 from benchmarks.settings import settings
@@ -94,13 +95,18 @@ def endurance(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
 
 
 _COMMANDS = {each.__name__: each for each in (failover, silent_leader, endurance, million, settings)}
+_WITH_OWN_OPTIONS = {"cost": cost, "fleet": fleet}
 
 
 def main() -> None:
-    if sys.argv[1:2] == ["fleet"]:
-        sys.exit(fleet(sys.argv[2:]))
+    if len(sys.argv) > 1 and sys.argv[1] in _WITH_OWN_OPTIONS:
+        sys.exit(_WITH_OWN_OPTIONS[sys.argv[1]](sys.argv[2:]))
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument("what", choices=["compare", "stalls", "fleet", *_COMMANDS], help="fleet has its own options and --help")
+    parser.add_argument(
+        "what",
+        choices=["compare", "stalls", *_WITH_OWN_OPTIONS, *_COMMANDS],
+        help="cost and fleet have their own options and --help",
+    )
     parser.add_argument("--nodes", type=int, default=3, help="how many nodes the cluster has")
     parser.add_argument("--seconds", type=float, help="how long each load lasts (default: 10; compare: 2)")
     parser.add_argument("--kills", type=int, default=20, help="how often the leader is killed or paused")
@@ -122,8 +128,8 @@ def main() -> None:
     parser.add_argument("--json", help="compare: write all figures to this file")
     parser.add_argument("--directory", help="where the data directories go: a real disk, not tmpfs")
     arguments = parser.parse_args()
-    if arguments.what == "fleet":
-        parser.error("fleet must come before its options")
+    if arguments.what in _WITH_OWN_OPTIONS:
+        parser.error(f"{arguments.what} must come before its options")
     arguments.seconds = arguments.seconds or (2.0 if arguments.what == "compare" else 10.0)
     if arguments.what == "stalls":
         os.environ.update(GRPC_ENABLE_FORK_SUPPORT="0", GRPC_VERBOSITY="NONE")
