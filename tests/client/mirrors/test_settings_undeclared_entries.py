@@ -408,3 +408,43 @@ def test_a_key_leads_into_the_json_of_a_table_without_types():
     model = pydantic.create_model("Model", logging=(dict[str, Any], ...))
     values = {"logging": '{"root": {"level": "INFO", "on": false}}', "logging/root/level": "DEBUG", "logging/a/b": "c"}
     assert {"root": {"level": "DEBUG", "on": False}, "a/b": "c"} == read(model, values)[0].logging
+
+
+def collector(builds):
+    """Return a model that collects its undeclared keys as sections, and appends to `builds` each time it is built."""
+
+    class Section(BaseModel):
+        size: int = 0
+
+    class Collector(BaseModel):
+        sections: dict[str, Section | int]
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def collect(cls, data):
+            builds.append(None)
+            return {"sections": {name: value for name, value in data.items() if name != "stale"}}
+
+    return Collector
+
+
+@pytest.mark.parametrize("suffix", ["", "/size"])
+def test_a_mirror_builds_a_model_with_many_undeclared_names_only_a_few_times(suffix):
+    builds = []
+    reader, values = SettingsReader(collector(builds), "web/"), {}
+    for names in (range(40), [40], [41]):
+        builds.clear()
+        added = {f"section{name}{suffix}": b"1" for name in names}
+        values = values | added
+        assert len(values) == len(reader.read(values, list(added)).sections)
+        assert len(builds) <= 6
+    assert [] == reader.warnings
+
+
+def test_a_mirror_finds_the_ignored_key_among_32_undeclared_names():
+    values = {f"section{name}": "1" for name in range(31)} | {"stale": "1"}
+    assert ["ignores 'web/stale', which the model does not read"] == read(collector([]), values)[1]
+
+
+def test_an_import_finds_the_ignored_key_among_more_undeclared_names():
+    assert ["web/stale"] == unknown(collector([]), {f"section{name}": "1" for name in range(33)} | {"stale": "1"})

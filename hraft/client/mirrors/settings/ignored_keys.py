@@ -142,12 +142,12 @@ def is_reading_unknown(conversion: Conversion) -> bool:
 
 
 def read_offers(
-    conversion: Conversion, offers: Collection[UndeclaredEntry], is_thorough: bool
+    conversion: Conversion, offers: Collection[UndeclaredEntry], is_thorough: bool, is_brief: bool = False
 ) -> tuple[list[UndeclaredEntry], set[str]]:
     """Return the undeclared entries that the model reads, and the keys nested in those entries that it does not read."""
-    read = conversion.read_among(offers, is_thorough)
+    read = conversion.read_among(offers, is_thorough, is_brief)
     leaves = [leaf for offer in read for leaf in offer.leaves()]
-    unread = {leaf.key for leaf in leaves}.difference(leaf.key for leaf in conversion.read_among(leaves, is_thorough))
+    unread = {leaf.key for leaf in leaves}.difference(leaf.key for leaf in conversion.read_among(leaves, is_thorough, is_brief))
     return read, unread
 
 
@@ -163,7 +163,7 @@ def _read_without_field(conversion: Conversion, names: Collection[str]) -> set[s
         return set()
     places = {place for name in names for place in (name, *(folder[:-1] for folder in folders_of(name)))}
     offers = [offer for key, offer in document.offers.items() if key in places]
-    read, unread = read_offers(conversion, offers, is_thorough=any(map(may_rename, document.models.values())))
+    read, unread = read_offers(conversion, offers, is_thorough=any(map(may_rename, document.models.values())), is_brief=True)
     return {key for offer in (*read, *extra_offers(offers)) for key in offer.keys} - unread
 
 
