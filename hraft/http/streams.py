@@ -129,9 +129,9 @@ class EventStream(Generic[ListenerT]):
         """Send the message `last` and end the response. If a message is only partly sent, abort the connection instead."""
         if self._is_over:
             return
-        self._is_over = True
-        if self._rest:
-            self._forget_message()
+        is_partly_sent = bool(self._rest)
+        self.stopProducing()  # A response that has finished no longer stops its producer.
+        if is_partly_sent:
             self._response.abort()
         else:
             self._write_body(last)
@@ -151,7 +151,7 @@ class EventStream(Generic[ListenerT]):
             self._hub.has_room(self._listener)
 
     def stopProducing(self) -> None:
-        """Leave the hub and free the current message, because the client has disconnected."""
+        """Leave the hub and free the current message, because the stream has ended or the client has disconnected."""
         self._is_over = True
         self._forget_message()
         # Break the reference cycle with the listener, because full garbage collections are rare by design.

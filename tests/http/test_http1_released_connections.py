@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 
@@ -44,13 +44,14 @@ def served(request: pytest.FixtureRequest) -> Iterator[SiteHarness]:
     tls["is_used"] = before
 
 
-def connect_and_hang_up(served: SiteHarness, data: bytes) -> None:
+def connect_and_hang_up(served: SiteHarness, data: bytes, meanwhile: Callable[[], object] = lambda: None) -> None:
     """One client, as a real transport treats it: one that is lost forgets its protocol and its producer."""
     client = served.connect()
     served.clients.clear()
     client.transport.is_slow_to_send = True
     if data:
         client.send(data)
+    meanwhile()
     if client.transport.producer is not None:
         client.transport.producer.stopProducing()
     if client.transport.connected:
@@ -68,7 +69,24 @@ def test_released_without_a_garbage_collection(served: SiteHarness, point: str) 
     """1,500 connections that ended in the middle of a body would occupy 1.4 GiB."""
     served.node.at_once = False
     connect_and_hang_up(served, POINTS[point])  # Objects that are created only once exist from now on.
-    kept = cyclic_garbage(lambda: connect_and_hang_up(served, POINTS[point]))
+    assert_nothing_is_kept(lambda: connect_and_hang_up(served, POINTS[point]))
+
+
+@pytest.mark.parametrize("point", ["in a watch", "in an unread watch"])
+def test_a_watch_that_the_node_ends_is_released(served: SiteHarness, point: str) -> None:
+    def lose_the_leader() -> None:
+        assert 1 == served.watchers_count
+        served.node.fake_leaderless_seconds = limits.WATCH_LEADERLESS_SECONDS
+        served.clock.advance(1.0)
+        served.node.fake_leaderless_seconds = 0.0
+        assert 0 == served.watchers_count
+
+    connect_and_hang_up(served, POINTS[point], lose_the_leader)
+    assert_nothing_is_kept(lambda: connect_and_hang_up(served, POINTS[point], lose_the_leader))
+
+
+def assert_nothing_is_kept(scenario: Callable[[], object]) -> None:
+    kept = cyclic_garbage(scenario)
     allowed: set[str] = set()
     if (twisted.version.major, twisted.version.minor) < (26, 10):
         # Twisted's own TLS connections refer to themselves there, and leave memory to the garbage collection.
