@@ -14,6 +14,7 @@ import gc
 import sys
 import sysconfig
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
 from twisted.internet.interfaces import IReactorTime
@@ -53,6 +54,8 @@ class CollectionSchedule:
         #: The number of allocated memory blocks at startup, or after the last full collection that this object ran.
         self._live_blocks_count = 0
         self._memory_checked_at = 0.0
+        #: The time from which `ticked` runs the next check. It is infinite before `start`, and while a timer runs the checks.
+        self._due_at = inf
 
     def start(self) -> None:
         """Start the periodic checks, which continue until the process exits.
@@ -61,15 +64,26 @@ class CollectionSchedule:
         """
         self._live_blocks_count = sys.getallocatedblocks()
         self._memory_checked_at = self._clock.seconds()
-        self._clock.callLater(INTERVAL_SECONDS, self._check)
+        self._due_at = self._memory_checked_at + INTERVAL_SECONDS
+
+    def ticked(self) -> None:
+        """Run the next check if it is due. Call this on every Raft tick.
+
+        With few clients, the ticks trigger the checks, because a separate timer would wake an idle process. With many clients, a
+        timer takes over. The ticks end when the node stops or is removed, and that must not leave the collector disabled.
+        """
+        if self._clock.seconds() >= self._due_at:
+            self._check()
 
     def _check(self) -> None:
-        self._clock.callLater(INTERVAL_SECONDS, self._check)
         clients_count = self._clients_count()
         self._most_clients_count = max(self._most_clients_count, clients_count)
         if clients_count <= FEW_CLIENTS_COUNT:
+            self._due_at = self._clock.seconds() + INTERVAL_SECONDS
             gc.enable()
         else:
+            self._due_at = inf
+            self._clock.callLater(INTERVAL_SECONDS, self._check)
             gc.disable()
             if _HAS_GENERATIONS:
                 gc.collect(0)

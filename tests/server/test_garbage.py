@@ -25,6 +25,7 @@ class Process:
         self.clock = Clock()
         self.clients_count = self.keys_count = self.garbage_count = 0
         self.generations: list[int] = []
+        self.schedule = CollectionSchedule(self.clock, lambda: self.clients_count)
 
     def blocks_count(self) -> int:
         return START_BLOCKS_COUNT + CLIENT_BLOCKS_COUNT * self.clients_count + self.keys_count + self.garbage_count
@@ -38,6 +39,7 @@ class Process:
     def run(self, **counts: int) -> None:
         vars(self).update(counts)
         self.clock.advance(MEMORY_INTERVAL_SECONDS)
+        self.schedule.ticked()
 
 
 @pytest.fixture
@@ -47,7 +49,7 @@ def process(monkeypatch: pytest.MonkeyPatch) -> Iterator[Process]:
         patches.setattr(gc, "collect", process.collect)
         patches.setattr(sys, "getallocatedblocks", process.blocks_count)
         patches.setattr(garbage, "_HAS_GENERATIONS", True)
-        CollectionSchedule(process.clock, lambda: process.clients_count).start()
+        process.schedule.start()
         yield process
     gc.enable()
 
@@ -100,3 +102,14 @@ def test_keys_that_come_and_go_cause_one_full_collection(process: Process) -> No
         process.run(clients_count=MANY_COUNT, keys_count=10_000_000)
         process.run(keys_count=0)
     assert 1 == process.generations.count(FULL)
+
+
+def test_the_collector_is_not_left_disabled_when_the_ticks_end(process: Process) -> None:
+    """A node that was removed from its cluster has no ticks, but its process keeps running."""
+    process.run(clients_count=MANY_COUNT)
+    process.clock.advance(garbage.INTERVAL_SECONDS)
+    assert [0, 0] == process.generations
+    process.clients_count = 0
+    process.clock.advance(garbage.INTERVAL_SECONDS)
+    assert gc.isenabled()
+    assert [] == process.clock.getDelayedCalls()

@@ -72,6 +72,32 @@ def test_a_node_with_many_clients_never_visits_old_objects(generations: list[int
     assert set() == set(generations) - {0}
 
 
+def test_the_schedule_follows_the_number_of_clients(generations: list[int]) -> None:
+    reactor = NullReactor()
+    process: Any = tap.makeService(options(), reactor)
+    process.startService()
+    [service] = process
+    clients = watching_clients(service, reactor)
+    assert not gc.isenabled()
+    generations.clear()
+    reactor.pump([0.02] * 50)
+    assert 8 <= len(generations) <= 10
+    for client in clients:
+        client.hang_up()
+    reactor.pump([0.1] * 5)
+    assert gc.isenabled()
+
+
+def test_the_schedule_needs_no_timer_of_its_own(generations: list[int]) -> None:
+    """Each timer wakes an idle node."""
+    own, embedding = NullReactor(), NullReactor()
+    tap.makeService(options(), own).startService()
+    HraftService(embedding, options().settings).startService()
+    for reactor in (own, embedding):
+        reactor.pump([0.1] * 20)
+    assert len(embedding.getDelayedCalls()) == len(own.getDelayedCalls())
+
+
 def test_an_embedded_node_leaves_the_collector_alone(generations: list[int]) -> None:
     reactor, thresholds = NullReactor(), gc.get_threshold()
     service = HraftService(reactor, options().settings)
