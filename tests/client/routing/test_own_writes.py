@@ -55,12 +55,13 @@ def test_a_client_of_one_cluster_compares_no_cluster_ids(monkeypatch: pytest.Mon
 @pytest.mark.parametrize("other_cluster", [OLD, RECOVERED, UNRELATED])
 def test_concurrent_writes_leave_the_newest_write_of_each_group(other_cluster: str) -> None:
     for own_revision, other_revision in permutations((2, 3)):
-        for lines_count in count():
-            writes = OwnWrites()
-            record(writes, 1, OLD)
-            own, other = (own_revision, OLD), (other_revision, other_cluster)
-            if not is_interrupted(partial(record, writes, *own), lines_count, partial(record, writes, *other)):
-                break
-            is_unrelated = other_cluster == UNRELATED
-            assert (own if is_unrelated else max(own, other)) == writes.missing_in(RESTORED)
-            assert ({own, other} if is_unrelated else {max(own, other)}) == writes._writes
+        own, other = (own_revision, OLD), (other_revision, other_cluster)
+        for first, second in permutations((own, other)):
+            for lines_count in count():
+                writes = OwnWrites()
+                record(writes, 1, OLD)
+                if not is_interrupted(partial(record, writes, *first), lines_count, partial(record, writes, *second)):
+                    break
+                is_unrelated = other_cluster == UNRELATED
+                assert (own if is_unrelated else max(own, other)) == writes.missing_in(RESTORED)
+                assert ({own, other} if is_unrelated else {max(own, other)}) == writes._writes
