@@ -64,6 +64,17 @@ def test_a_call_fails_at_its_deadline_if_the_own_node_is_unresponsive(network):
     assert_split_brain(network.run(client.get("name"), CLIENT_DEADLINE_SECONDS + 0.1))
 
 
+def test_a_new_watch_gets_a_write_that_is_repeated_after_the_own_cluster_has_returned(network):
+    client = writer(network)
+    watch = client.watch("a")
+    network.place(None, OLD, None)
+    assert_split_brain(network.run(client.put("a", "1"), CLIENT_DEADLINE_SECONDS + 0.1))
+    network.place(RECOVERED, None, None)
+    written = network.run(client.put("a", "1"))
+    assert written.revision == network.run(watch.__anext__()).revision
+    watch.close()
+
+
 def test_a_lost_revision_check_leaves_no_write_in_doubt(network):
     client = writer(network, idempotent=False)
     network.place(None, OLD, OLD)
