@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import select
 import selectors
 import sys
@@ -23,10 +24,8 @@ from benchmarks.cost.turns import Nodes
 if TYPE_CHECKING:
     from hraft import AsyncioClient
 
-#: The calls of a row are spread over this time. It equals the heartbeat interval, so that each row includes one heartbeat.
-_ROW_SECONDS = 0.1
-#: The calls that each task makes before the counting starts. They open connections and fill caches.
-_WARM_UP_CALLS_COUNT = 3
+#: The calls of one sample are spread over this time. It is the length of a Raft tick, so that each sample includes one tick.
+_SAMPLE_SECONDS = 0.02
 #: While all processes are idle, time passes in steps of this length.
 _STEP_SECONDS = 0.001
 _VALUE = b"a value of thirty-two bytes, yes"
@@ -50,12 +49,21 @@ async def _lock(client: AsyncioClient, key: str, _number: int) -> None:
 
 class _Row(NamedTuple):
     call: Callable[[AsyncioClient, str, int], Awaitable[None]]
+    #: How many calls one sample has.
     calls_count: int
     #: How many tasks share the client and the calls.
     tasks_count: int = 1
+    #: The cheapest sample counts. The first sample opens connections and fills caches. Other samples can include a rare timer of
+    #: the nodes, such as a ping or a health check, which adds several percent to a small sample.
+    samples_count: int = 6
 
 
-_ROWS = {"put": _Row(_put, 100), "put-64": _Row(_put, 512, tasks_count=64), "get": _Row(_get, 100), "lock": _Row(_lock, 25)}
+_ROWS = {
+    "put": _Row(_put, 20),
+    "put-64": _Row(_put, 512, tasks_count=64, samples_count=2),
+    "get": _Row(_get, 20),
+    "lock": _Row(_lock, 5),
+}
 
 
 class _Selector(selectors.DefaultSelector):
@@ -82,30 +90,36 @@ class _Selector(selectors.DefaultSelector):
         return bool(select.select([self], [], [], seconds)[0])
 
 
-async def _measure(name: str, client: AsyncioClient, nodes: Nodes) -> dict[str, dict[str, int]]:
-    """Return the bytecodes of each module for one call of a row, in the client and in the nodes."""
+async def _sample(name: str, client: AsyncioClient, nodes: Nodes) -> dict[str, Counter[str]]:
+    """Make the calls of one sample, and return the bytecodes of each module, in the client and in the nodes."""
     row = _ROWS[name]
 
-    async def repeat(task: int, calls_count: int) -> None:
-        for number in range(calls_count):
+    async def repeat(task: int) -> None:
+        for number in range(row.calls_count // row.tasks_count):
             await row.call(client, f"{name}/{task}", number)
-            _tracer.uncounted(nodes.let_pass, _ROW_SECONDS / row.calls_count)
+            _tracer.uncounted(nodes.let_pass, _SAMPLE_SECONDS / row.calls_count)
 
-    def per_call(counts: Counter[str]) -> dict[str, int]:
-        rounded = {module: round(count / row.calls_count) for module, count in sorted(counts.items())}
-        return {module: count for module, count in rounded.items() if count}
-
-    await client.put(f"{name}/0", _VALUE)
-    await asyncio.gather(*(repeat(task, _WARM_UP_CALLS_COUNT) for task in range(row.tasks_count)))
-    # The followers apply the warm-up calls after the next heartbeat.
-    nodes.let_pass(_ROW_SECONDS)
-    nodes.run()
     nodes.start_counting()
-    _tracer.start()
-    await asyncio.gather(*(repeat(task, row.calls_count // row.tasks_count) for task in range(row.tasks_count)))
+    _tracer.uncounted(_tracer.start)
+    await asyncio.gather(*map(repeat, range(row.tasks_count)))
     client_counts = _tracer.uncounted(_tracer.counts)
     nodes.run()
-    return {"client": per_call(client_counts), "nodes": per_call(nodes.counts())}
+    return {"client": client_counts, "nodes": nodes.counts()}
+
+
+async def _measure(name: str, client: AsyncioClient, nodes: Nodes) -> dict[str, dict[str, int]]:
+    """Return the bytecodes of each module for one call of a row, in the client and in the nodes."""
+    await client.put(f"{name}/0", _VALUE)
+    # Ticks are due at full steps. The samples start between two steps, so that rounding cannot move a tick to another sample.
+    start_seconds = math.ceil(_clock.passed_seconds) + _STEP_SECONDS / 2
+    _tracer.uncounted(nodes.let_pass, start_seconds - _clock.passed_seconds)
+    samples = [await _sample(name, client, nodes) for _ in range(_ROWS[name].samples_count)]
+    per_call = {}
+    for side in ("client", "nodes"):
+        cheapest = min((sample[side] for sample in samples), key=Counter.total)
+        rounded = {module: round(count / _ROWS[name].calls_count) for module, count in sorted(cheapest.items())}
+        per_call[side] = {module: count for module, count in rounded.items() if count}
+    return per_call
 
 
 async def _measure_all(address: str, nodes: Nodes) -> Counts:
@@ -113,7 +127,7 @@ async def _measure_all(address: str, nodes: Nodes) -> Counts:
 
     async with AsyncioClient(address) as client:
         while sum(member.is_voter for member in (await client.cluster()).members) < 3:
-            await asyncio.sleep(_ROW_SECONDS)
+            await asyncio.sleep(0.1)
     counts = {}
     for name in _ROWS:
         async with AsyncioClient(address) as client:

@@ -64,7 +64,8 @@ def _parse(words: list[str]) -> argparse.Namespace:
 
 def _measure(folder: Path) -> counts.Counts:
     """Run three nodes and the client, and return the counts that the client prints. The first node is the leader."""
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(6)]
+    # The addresses are also the node ids, which must have the same order in each run.
+    addresses = [f"127.0.0.1:{port}" for port in sorted(free_ports(6))]
     log_path = folder / "log"
     environment = {name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ}
     # The processes use the same hraft as this process, from a checkout or from an installed wheel.

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable
 from multiprocessing.connection import Connection
 from queue import SimpleQueue
+from random import Random
 from typing import Any
 
 from benchmarks.cost.clock import Clock
@@ -95,10 +96,12 @@ def main() -> None:
     # These modules must find the replaced clock when they are imported.
     from twisted.python.threadpool import ThreadPool
 
-    from hraft.server import worker
+    from hraft.server import service, worker
 
     ThreadPool.callInThreadWithCallback = _call_at_once  # type: ignore[assignment]
     vars(worker).update(SimpleQueue=_WorkerQueue)
+    # Random delays decide when the nodes connect, and so in which samples their pings fall. Each node has its own seed.
+    vars(service).update(Random=lambda: Random(sys.argv[-1]))
     sys.argv = ["twist", "hraft", *sys.argv[2:]]
     runpy.run_module("twisted", run_name="__main__")
 
