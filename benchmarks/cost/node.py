@@ -103,6 +103,8 @@ def main() -> None:
     # Random delays decide when the nodes connect, and so in which samples their pings fall. Each node has its own seed.
     vars(service).update(Random=lambda: Random(sys.argv[-1]))
     sys.argv = ["twist", "hraft", *sys.argv[2:]]
+    # The start is the node's first turn. So the first node always listens before the others try to join it.
+    client.recv()
     runpy.run_module("twisted", run_name="__main__")
 
 

@@ -28,12 +28,9 @@ class Nodes:
     """The client's control over the nodes and over time."""
 
     def __init__(self, connections: list[Connection], clock: Clock) -> None:
-        """Wait until each node has reached its event loop."""
         self._connections = connections
         self._clock = clock
         self._due_seconds = 0.0
-        for connection in connections:
-            connection.recv()
 
     def run(self) -> None:
         """Let the nodes work until all of them are idle."""
