@@ -33,3 +33,34 @@ def with_comparisons(client: BlockingClient) -> None:
     client.txn([Compare("a").version == 1, Compare("a").value != "1", Compare("a").value < b"1"])
     client.txn([Compare("a").version == "1"])  # type: ignore[list-item]
     client.txn([Compare("a").value > 1])  # type: ignore[operator]
+
+
+def with_decorated_functions(client: BlockingClient) -> int:
+    @client.lock("ledger")
+    def close_ledger(day: int, *, note: str = "") -> int:
+        return day
+
+    @client.once("report", every="1h")
+    def send_report(day: int) -> int:
+        return day
+
+    close_ledger("monday")  # type: ignore[arg-type]
+    send_report()  # type: ignore[call-arg]
+    _ = send_report(1) + 1  # type: ignore[operator]
+    return close_ledger(1, note="late") + (send_report(day=1) or 0)
+
+
+async def with_decorated_coroutines(client: AsyncioClient) -> int:
+    @client.lock("ledger")
+    async def close_ledger(day: int, *, note: str = "") -> int:
+        return day
+
+    @client.once("report", every="1h")
+    async def send_report(day: int) -> int:
+        return day
+
+    client.lock("ledger")(with_threads)  # type: ignore[arg-type]
+    await close_ledger("monday")  # type: ignore[arg-type]
+    await send_report()  # type: ignore[call-arg]
+    _ = await send_report(1) + 1  # type: ignore[operator]
+    return await close_ledger(1, note="late") + (await send_report(day=1) or 0)

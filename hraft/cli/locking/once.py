@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import sys
-import time
-from collections.abc import Callable
-from datetime import datetime, timezone
 from functools import partial
 
 import click
@@ -19,30 +16,7 @@ from hraft.client.checkpoints import check_period
 from hraft.client.client import Client
 from hraft.client.errors import LockLost
 from hraft.client.recipes.contender import this_program
-from hraft.client.recipes.once import Job
-from hraft.durations import parse_whole_seconds
-
-_LONGEST_INTERVAL_SECONDS = 99_999 * 7 * 86_400
-#: The Unix time of the first Monday after the epoch. Intervals that are written with weeks, such as 1w, are counted from it, so
-#: that they begin on Mondays.
-_MONDAY_SECONDS = 4 * 86_400
-
-
-def present_period(every: str, now: Callable[[], float] = time.time) -> str:
-    """Return the start of the current period as a UTC timestamp, for periods of the length `every`, such as "1d".
-
-    Raises ValueError if `every` is not a valid interval.
-    """
-    try:
-        # Reject values such as 03:00, because the user probably means a time of day and not a duration.
-        interval_seconds = 0 if ":" in every else parse_whole_seconds(every)
-    except ValueError:
-        interval_seconds = 0
-    if not 0 < interval_seconds <= _LONGEST_INTERVAL_SECONDS:
-        raise ValueError(f"{every[:40]!r} is not an interval: write a number and one of s, m, h, d and w, as in 15m or 1d")
-    now_seconds = int(now())
-    start_seconds = now_seconds - (now_seconds - (_MONDAY_SECONDS if "w" in every.lower() else 0)) % interval_seconds
-    return f"{datetime.fromtimestamp(start_seconds, timezone.utc):%Y-%m-%dT%H:%M:%SZ}"
+from hraft.client.recipes.once import Job, present_period
 
 
 @click.command(cls=LockingCommand)
@@ -94,7 +68,7 @@ def once(
 
     async def body(client: Client) -> int:
         runner.prepare()
-        run = Job(client, bytes_of(job), wanted, ttl, wait_seconds, partial(this_program, program=command[0]))
+        run = Job(client, bytes_of(job), wanted, None, ttl, wait_seconds, partial(this_program, program=command[0]))
         run.contender.tell = tell
         run.tell = partial(tell, is_usual=False)
         if not await run.enter(run.contender.new_block()):

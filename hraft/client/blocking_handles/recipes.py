@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import partial, wraps
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from hraft.client.blocking_handles.methods import Wrapper, blocking, check_no_event_loop, ending, run_in
 from hraft.client.drivers.blocking import clean_up, run
 from hraft.client.drivers.blocks import block_of, owning_block
 from hraft.client.errors import ClientError
+from hraft.client.recipes.decorators import check_function, check_result
 from hraft.client.recipes.elections import ElectionHandle, Incumbent, LeaderElection, ObservationHandle
 from hraft.client.recipes.leases import Lease, LeaseHandle
 from hraft.client.recipes.locks import Lock, LockHandle
@@ -19,6 +20,9 @@ from hraft.client.transactions import Fence
 
 if TYPE_CHECKING:
     from typing_extensions import Self
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 class BlockingLease(Wrapper[Lease], LeaseHandle):
@@ -53,6 +57,18 @@ class BlockingLock(Wrapper[Lock], LockHandle):
     txn = blocking(Lock.txn)
     put = blocking(Lock.put)
 
+    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+        """Decorate a plain function, so that each call holds the lock, through a BlockingLock object of its own."""
+        check_function(function, is_async=False)
+        create = partial(Lock, self._wrapped._create)
+
+        @wraps(function)
+        def run_locked(*arguments: P.args, **options: P.kwargs) -> T:
+            with BlockingLock(create):
+                return check_result(function(*arguments, **options))
+
+        return run_locked
+
     def acquire(self, timeout_seconds: float | None = None) -> Fence:
         """Wait for the lock. See `Lock.acquire`."""
         check_no_event_loop()
@@ -82,6 +98,19 @@ class BlockingJobRun(Wrapper[JobRun], JobHandle):
 
     txn = blocking(JobRun.txn)
     put = blocking(JobRun.put)
+
+    def __call__(self, function: Callable[P, T]) -> Callable[P, T | None]:
+        """Decorate a plain function, so that it runs once per period. A call that is skipped returns None."""
+        self._job.check_decorator()
+        check_function(function, is_async=False)
+        create = partial(JobRun, self._wrapped._create)
+
+        @wraps(function)
+        def run_once(*arguments: P.args, **options: P.kwargs) -> T | None:
+            with BlockingJobRun(create) as is_mine:
+                return check_result(function(*arguments, **options)) if is_mine else None
+
+        return run_once
 
     def __enter__(self) -> bool:
         check_no_event_loop()

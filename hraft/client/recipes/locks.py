@@ -7,15 +7,21 @@ systems can protect themselves by comparing `fence.revision`, which only increas
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
+from functools import wraps
 from types import TracebackType
+from typing import Any, ParamSpec, TypeVar
 
 from hraft.client.recipes.contender import Contender
+from hraft.client.recipes.decorators import check_function
 from hraft.client.recipes.lease_keeper import LeaseKeeper
 from hraft.client.recipes.leases import Lease
 from hraft.client.results import TxnResult
 from hraft.client.transactions import Comparison, Fence, Operation, Put
 from hraft.lock_keys import LockHolder
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 class LockHandle:
@@ -63,6 +69,21 @@ class Lock(LockHandle):
     """
 
     _lease: tuple[LeaseKeeper, Lease] | None = None
+
+    def __init__(self, create: Callable[[], Contender]) -> None:
+        super().__init__(create())
+        self._create = create
+
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+        """Decorate an `async def` function, so that each call holds the lock, through a Lock object of its own."""
+        check_function(function, is_async=True)
+
+        @wraps(function)
+        async def run_locked(*arguments: P.args, **options: P.kwargs) -> T:
+            async with Lock(self._create):
+                return await function(*arguments, **options)
+
+        return run_locked
 
     @property
     def lease(self) -> Lease:

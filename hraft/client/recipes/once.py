@@ -6,22 +6,50 @@ while it holds a lock that is also named `JOB/once`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from functools import partial
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from datetime import datetime, timezone
+from functools import partial, wraps
 from itertools import count
 from types import TracebackType
-from typing import NoReturn
+from typing import Any, NoReturn, ParamSpec, TypeVar
 
-from hraft.client.calls import Calls
+from hraft.client.calls import Calls, calls_of
 from hraft.client.checkpoints import NUMBER, PERIOD_CHARACTERS_COUNT, check_period, numbers_of
 from hraft.client.errors import ClientError, Closed, Forbidden, LockLost, LoginNeeded, Refused
 from hraft.client.recipes.contender import Contender, this_program
+from hraft.client.recipes.decorators import check_function
 from hraft.client.results import TxnResult
 from hraft.client.routing.scope import Scope
-from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl, to_bytes
+from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl, to_bytes, to_text
+from hraft.durations import parse_whole_seconds
 from hraft.lock_keys import LockHolder
 
+P = ParamSpec("P")
+T = TypeVar("T")
+
 _REFUSED_PAUSE_SECONDS = 3.0
+_LONGEST_INTERVAL_SECONDS = 99_999 * 7 * 86_400
+#: The Unix time of the first Monday after the epoch. Intervals that are written with weeks, such as 1w, are counted from it, so
+#: that they begin on Mondays.
+_MONDAY_SECONDS = 4 * 86_400
+
+
+def present_period(every: str, now: Callable[[], float] = time.time) -> str:
+    """Return the start of the current period as a UTC timestamp, for periods of the length `every`, such as "1d".
+
+    Raises ValueError if `every` is not a valid interval.
+    """
+    try:
+        # Reject values such as 03:00, because the user probably means a time of day and not a duration.
+        interval_seconds = 0 if ":" in every else parse_whole_seconds(every)
+    except ValueError:
+        interval_seconds = 0
+    if not 0 < interval_seconds <= _LONGEST_INTERVAL_SECONDS:
+        raise ValueError(f"{every[:40]!r} is not an interval: write a number and one of s, m, h, d and w, as in 15m or 1d")
+    now_seconds = int(now())
+    start_seconds = now_seconds - (now_seconds - (_MONDAY_SECONDS if "w" in every.lower() else 0)) % interval_seconds
+    return f"{datetime.fromtimestamp(start_seconds, timezone.utc):%Y-%m-%dT%H:%M:%SZ}"
 
 
 class Job:
@@ -31,7 +59,8 @@ class Job:
         self,
         client: Calls,
         job: str | bytes,
-        period: str,
+        period: str | None,
+        every: str | None,
         ttl_seconds: Ttl,
         timeout_seconds: float | None,
         describe: Callable[[str], LockHolder] = this_program,
@@ -41,7 +70,12 @@ class Job:
             raise ValueError("the name of a job must not be empty")
         self._display_name = repr(name.decode("utf-8", "backslashreplace"))
         self._key = name + b"/once"
-        self._period = check_period(period)
+        if every is not None and period is None:
+            # This only checks `every`. Each block computes its own period.
+            period = present_period(to_text(every, "every"), calls_of(client).scope.driver.wall_seconds)
+        elif every is not None or period is None:
+            raise TypeError('pass either a period, such as "2027-03", or an interval, such as every="1h"')
+        self._period, self._every, self._describe = check_period(period), every, describe
         self.contender = Contender(
             client, self._key, ttl_seconds, description=period, timeout_seconds=timeout_seconds, describe=describe
         )
@@ -51,6 +85,12 @@ class Job:
         #: The latest completed period, as of the last read of the checkpoint key. None if there is none.
         self.latest: str | None = None
 
+    def check_decorator(self) -> None:
+        """Raise TypeError if this job cannot be used as a decorator."""
+        if self._every is None:
+            problem = f"a decorated function would run only for the fixed period {self._period!r}, and never again"
+            raise TypeError(f'{problem}: pass an interval in place of the period, such as every="1h"')
+
     async def enter(self, block: Scope) -> bool:
         """Begin a `with` block, and return whether this client must run the job.
 
@@ -59,6 +99,9 @@ class Job:
         return await self.contender.begin_block(block, lambda: self._wait_for_turn(block))
 
     async def _wait_for_turn(self, block: Scope) -> bool:
+        if self._every is not None:
+            self._period = present_period(self._every, block.driver.wall_seconds)
+            self.contender.describe = partial(self._describe, self._period)
         calls = self.contender.calls.within(block)
         await self.contender.give_back()  # An earlier `with` block may have been interrupted before it released the lock.
         while not await self._is_done(calls):
@@ -155,7 +198,26 @@ class JobHandle:
 
 
 class JobRun(JobHandle):
-    """The attempt of one client to run a job for a period. `async with` returns whether this client must run the job."""
+    """The attempt of one client to run a job for a period. `async with` returns whether this client must run the job.
+
+    With `every`, this object is also a decorator for `async def` functions. See `AsyncioClient.once`.
+    """
+
+    def __init__(self, create: Callable[[], Job]) -> None:
+        super().__init__(create())
+        self._create = create
+
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T | None]]:
+        """Decorate an `async def` function, so that it runs once per period. A call that is skipped returns None."""
+        self._job.check_decorator()
+        check_function(function, is_async=True)
+
+        @wraps(function)
+        async def run_once(*arguments: P.args, **options: P.kwargs) -> T | None:
+            async with JobRun(self._create) as is_mine:
+                return await function(*arguments, **options) if is_mine else None
+
+        return run_once
 
     async def txn(
         self, then: Sequence[Operation], compare: Sequence[Comparison] = (), otherwise: Sequence[Operation] = ()

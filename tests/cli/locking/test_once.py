@@ -6,7 +6,7 @@ from datetime import datetime, timezone
 
 import pytest
 
-from hraft.cli.locking.once import present_period
+from hraft.client.recipes.once import present_period
 from tests.cli.cli_doubles import run
 from tests.support.requirements import needs_posix
 

@@ -192,3 +192,79 @@ def test_a_restore_repeats_no_run(cluster, keeps_running):
     with Program(cluster, "second", *BEAT, "--loglevel", "INFO") as second:
         wait_for_pulses(second)
     assert 1 == (first.log() + second.log()).count("due task bills")
+
+
+#: The task is decorated before the pool forks. While a job runs, the description of its lock is the period.
+REPORTS = """
+import time
+from datetime import datetime
+
+from hraft import BlockingClient
+from shop import app
+
+client = BlockingClient()
+client.get("a connection that the pool inherits")
+app.conf.beat_schedule = {"report": {"task": "reports.report", "schedule": 0.5}}
+
+
+def note(name, *numbers):
+    with open(name, "a") as file:
+        file.write(" ".join(str(int(number)) for number in numbers) + "\\n")
+
+
+@app.task
+@client.once("report", every="1s", ttl_seconds=60)
+def send():
+    period = client.lock("report/once").holder().description
+    note("runs", datetime.strptime(period, "%Y-%m-%dT%H:%M:%S%z").timestamp(), time.time())
+
+
+@app.task
+def report():
+    began = time.time()
+    send()
+    note("calls", began, time.time())
+
+
+try:
+    client.lock("outermost")(report)
+except TypeError as error:
+    print(error, flush=True)
+"""
+
+
+def test_two_schedulers_run_a_decorated_job_once_in_each_period(cluster, record_property):
+    """Both beats use Celery's own scheduler, so each of them sends every task."""
+
+    def rows(name):
+        return [tuple(map(int, line.split())) for line in (cluster.folder / name).read_text().split("\n")[:-1]]
+
+    def wait_for_ten_periods():
+        count = len(rows("runs"))
+        wait_until(lambda: len(rows("runs")) >= count + 10, "the job runs in ten more periods", 2 * PATIENCE_SECONDS)
+
+    cluster.start(3)
+    for name, text in {"shop.py": APPLICATION, "reports.py": REPORTS, "runs": "", "calls": ""}.items():
+        (cluster.folder / name).write_text(text)
+    (cluster.folder / "queue").mkdir()
+    celery = ("celery", "-A", "reports")
+    beat = (*celery, "beat", "--scheduler", "celery.beat:Scheduler", "--loglevel", "INFO")
+    with (
+        Program(cluster, "worker", *celery, "worker", "--pool=prefork", "--concurrency=4", "--prefetch-multiplier=0") as worker,
+        Program(cluster, "beat1", *beat) as first,
+        Program(cluster, "beat2", *beat) as second,
+    ):
+        wait_until(lambda: all("Sending due task" in each.log() for each in (first, second)), "both beats send tasks")
+        wait_for_ten_periods()
+        cluster.leader().kill()
+        wait_for_ten_periods()
+        calls, runs = rows("calls"), rows("runs")
+
+    periods = [period for period, _ in runs]
+    assert sorted(set(periods)) == periods
+    assert len(calls) > len(runs)
+    assert set() == {began for began, ended in calls if began == ended} - set(periods)
+    # A call that the outage has delayed may be skipped, but only because a later period has run in the meantime.
+    assert [] == [(began, ended) for began, ended in calls if not any(began <= each and ran <= ended for each, ran in runs)]
+    assert "hraft's decorator goes innermost" in worker.log()
+    record_property("periods", f"{len(periods)} run, {periods[-1] - periods[0] + 1 - len(periods)} without a run")

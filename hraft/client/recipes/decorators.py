@@ -1,0 +1,49 @@
+"""The checks that locks and jobs make when they are used as decorators.
+
+A decorator holds its lock only until the decorated call returns. So it rejects every callable whose work would happen later or
+elsewhere, and therefore without the lock.
+"""
+
+from __future__ import annotations
+
+import inspect
+from functools import partial
+from types import FunctionType, MethodType
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+_INNERMOST = "hraft's decorator goes innermost, directly above the `def`"
+
+
+def check_function(function: object, *, is_async: bool) -> None:
+    """Raise TypeError unless `function` is an `async def` function (if `is_async`) or a plain function (if not).
+
+    A bound method or a `functools.partial` counts as the function that it calls.
+    """
+    inner: Any = function
+    # `isinstance` is avoided, because it makes a lazy proxy, such as a Celery task, create the object that it stands for.
+    while type(inner) in (MethodType, partial):
+        inner = inner.func if type(inner) is partial else inner.__func__
+    if type(inner) is not FunctionType:
+        problem = f"an object of the type {type(inner).__name__} is not a function"
+    elif inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
+        problem = f"{inner.__qualname__} is a generator, which would run without the lock (use a `with` block inside it)"
+    elif inspect.iscoroutinefunction(inner) == is_async:
+        return
+    elif is_async:
+        problem = f"{inner.__qualname__} is a plain function, which needs a BlockingClient"
+    else:
+        problem = f"{inner.__qualname__} is an `async def` function, which needs an AsyncioClient or a TwistedClient"
+    raise TypeError(f"{problem}; if there are several decorators, {_INNERMOST}")
+
+
+def check_result(result: T) -> T:
+    """Return the result of a plain function. Raises TypeError if the result is work that has yet to run."""
+    if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
+        if inspect.iscoroutine(result):
+            result.close()  # This prevents a second report, the warning that the coroutine was never awaited.
+        problem = f"the decorated function returned an object of the type {type(result).__name__}"
+        way_out = f"finish the work before the function returns; if there are several decorators, {_INNERMOST}"
+        raise TypeError(f"{problem}, whose work would run without the lock: {way_out}")
+    return result
