@@ -14,9 +14,12 @@ def main() -> None:
     try:
         _run()
     except ModuleNotFoundError as error:
-        if (error.name or "").partition(".")[0] not in ("click", "twisted", "treq"):
+        from hraft.extras import explain_missing, missing_library
+
+        module = missing_library(error)
+        if module is None:
             raise
-        sys.exit(f"the hraft command needs the module {error.name!r}, which is missing: install hraft again without --no-deps")
+        sys.exit(explain_missing("the hraft command", module, "full"))
 
 
 def _run() -> None:

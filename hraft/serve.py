@@ -6,6 +6,7 @@ import runpy
 import sys
 from collections.abc import Sequence
 
+from hraft.extras import why_no_node_can_run
 from hraft.operating_system import handle_early_signals
 
 PROGRAM = "hraft serve"
@@ -32,5 +33,7 @@ def twist_arguments(arguments: Sequence[str]) -> list[str]:
 def serve(arguments: Sequence[str]) -> None:
     """Run a node in this process. Ends with SystemExit."""
     handle_early_signals()
+    if problem := why_no_node_can_run():
+        sys.exit(problem)
     sys.argv[:] = [PROGRAM, *twist_arguments(arguments)]
     runpy.run_module("twisted", run_name="__main__")

@@ -22,14 +22,17 @@ from datetime import datetime
 from hashlib import sha256
 from typing import Any
 
-import click
 import msgspec
-from celery import Celery, beat
-from celery.exceptions import ImproperlyConfigured, OperationalError
-from celery.utils.imports import symbol_by_name
 
 from hraft import BlockingClient, Delete, HraftError, Put, Refused
 from hraft.contrib.keys import key_part
+from hraft.extras import needing_extra
+
+with needing_extra(__name__, "celery"):
+    import click
+    from celery import Celery, beat
+    from celery.exceptions import ImproperlyConfigured, OperationalError
+    from celery.utils.imports import symbol_by_name
 
 __all__ = ["Scheduler"]
 

@@ -20,11 +20,6 @@ from math import floor
 from typing import Any, Generic, NamedTuple, ParamSpec, TypeVar
 from urllib.parse import unquote
 
-from limits import storage
-from limits.aio import storage as asyncio_storage
-from limits.errors import ConfigurationError
-from limits.storage.base import TimestampedSlidingWindow
-
 from hraft import (
     AsyncioClient,
     BlockingClient,
@@ -42,6 +37,13 @@ from hraft import (
 )
 from hraft.contrib.keys import key_part
 from hraft.contrib.outages import CircuitBreaker
+from hraft.extras import needing_extra
+
+with needing_extra(__name__, "limits"):
+    from limits import storage
+    from limits.aio import storage as asyncio_storage
+    from limits.errors import ConfigurationError
+    from limits.storage.base import TimestampedSlidingWindow
 
 __all__: list[str] = []
 

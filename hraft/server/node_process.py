@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import IO
 
 from hraft.errors import HraftError
+from hraft.extras import why_no_node_can_run
 from hraft.operating_system.processes import resume, start_python
 
 #: How long a node may take to start on a busy machine.
@@ -65,6 +66,8 @@ class NodeProcess:
         """Start the process without waiting for it."""
         if self.pid is not None:
             raise HraftError(f"the node at {self.url} is running already")
+        if problem := why_no_node_can_run():
+            raise HraftError(problem)
         addresses = ["--haddr", self.url.removeprefix("http://"), "--raddr", f"localhost:{self._raft_port}"]
         with self.log_path.open("ab") as log:
             self._log_begin = log.tell()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import site
 import ssl
@@ -13,18 +14,22 @@ import sysconfig
 import tarfile
 import venv
 import zipfile
+from email import message_from_bytes
+from importlib import metadata
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 import hraft
 from tests.support import certificates
 from tests.support.pages import first_block
 from tests.support.paths import ROOT
 
-FOLDERS = ("benchmarks", "docs", "hraft", "tests", "twisted")
+FOLDERS = ("benchmarks", "distributions", "docs", "hraft", "tests", "twisted")
 #: Files that tools create in a checkout.
-LEFT_BY_TOOLS = shutil.ignore_patterns("__pycache__", "*.pyc", "dropin.cache", ".*")
+LEFT_BY_TOOLS = shutil.ignore_patterns("__pycache__", "*.pyc", "dropin.cache", ".*", "build", "dist", "*.egg-info")
 BUILD = "import sys; from setuptools import build_meta; print(getattr(build_meta, sys.argv[1])(sys.argv[2]))"
 LIST_PLUGINS = (
     "import hraft; from twisted.plugin import getPlugins; from twisted.application.service import IServiceMaker; "
@@ -32,14 +37,25 @@ LIST_PLUGINS = (
 )
 
 
-def run(*command: str, cwd: Path, python_path: str | None = None) -> str:
-    """Return the output of a command that runs without access to this checkout, except for the given variables."""
+def _complete(command: tuple[str, ...], cwd: Path, python_path: str | None) -> subprocess.CompletedProcess[str]:
     environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "PYTHONHOME")}
     if python_path is not None:
         environment["PYTHONPATH"] = python_path
-    done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, timeout=120)
+    return subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, timeout=120)
+
+
+def run(*command: str, cwd: Path, python_path: str | None = None) -> str:
+    """Return the output of a command that runs without access to this checkout, except for the given variables."""
+    done = _complete(command, cwd, python_path)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
+
+
+def failure(*command: str, cwd: Path) -> str:
+    """Return the output and the error output of a command that must fail. It runs without access to this checkout."""
+    done = _complete(command, cwd, None)
+    assert done.returncode != 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
 
 
 @pytest.fixture(scope="module")
@@ -63,6 +79,16 @@ def wheel(sdist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     built = tmp_path_factory.mktemp("wheel")
     run(sys.executable, "-c", BUILD, "build_wheel", str(built), cwd=sdist)
     [found] = built.glob("hraft-*.whl")
+    return found
+
+
+@pytest.fixture(scope="module")
+def client_wheel(sdist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A wheel of `hraft-client`, built from the source distribution of `hraft`."""
+    built = tmp_path_factory.mktemp("client-wheel")
+    copy = shutil.copytree(sdist, built / "copy")
+    run(sys.executable, "-c", BUILD, "build_wheel", str(built), cwd=copy / "distributions" / "client")
+    [found] = built.glob(f"hraft_client-{hraft.__version__}-*.whl")
     return found
 
 
@@ -193,23 +219,155 @@ def test_an_installation_of_the_client_alone(sdist: Path, tmp_path: Path, cluste
     [node] = cluster.start(1, "--inmem")
     venv.create(tmp_path / "fresh", with_pip=True, symlinks=True)
     programs = tmp_path / "fresh" / "bin"
+    clone = shutil.copytree(sdist, tmp_path / "clone")
     arguments = (f"https://{node.http_address}", ca, own.certificate, own.key, made.key)
 
     def check(commands: list[str], program: str, number: int) -> None:
-        for name, *words in map(str.split, commands):
-            run(str(programs / name), *words, cwd=sdist)
+        for name, *words in map(shlex.split, commands):
+            run(str(programs / name), *words, cwd=clone)
         printed = run(str(programs / "python"), "-c", program, *arguments, cwd=tmp_path)
         assert printed.startswith(f"Settings(page_size={number})\n")
         assert 4 == printed.count("refused:"), printed
 
     blocking = re.sub(r"async |await |asyncio\.run", "", PROGRAM_OF_A_CLIENT).replace("AsyncioClient", "BlockingClient")
     check(first_block("deploying.md", "Installing only the client").strip().splitlines(), blocking, 1)
-    page = (ROOT / "docs" / "deploying.md").read_text("utf-8")
-    check(re.findall(r"For `AsyncioClient`, also run `(.+?)`", page), PROGRAM_OF_A_CLIENT, 2)
+    check(first_block("deploying.md", "Extras").splitlines()[:1], PROGRAM_OF_A_CLIENT, 2)
     # The plugin is active in each run of pytest.
     run(str(programs / "pip"), "install", "-c", "constraints.txt", "pytest", cwd=sdist)
     (tmp_path / "test_application.py").write_text("def test_nothing(): pass")
     assert "1 passed" in run(str(programs / "pytest"), "test_application.py", cwd=tmp_path)
+
+
+def contents(wheel: Path) -> dict[str, bytes]:
+    """Return the files of a wheel, without the name of the distribution in their paths."""
+    with zipfile.ZipFile(wheel) as archive:
+        return {re.sub(r"^hraft\w*-[^/]+\.(data|dist-info)/", r"\1/", name): archive.read(name) for name in archive.namelist()}
+
+
+def requirements(wheel: Path, extra: str = "") -> list[Requirement]:
+    """Return the requirements of a wheel with an extra, on this platform."""
+    return applicable(message_from_bytes(contents(wheel)["dist-info/METADATA"]).get_all("Requires-Dist", []), extra)
+
+
+def applicable(lines: list[str], extra: str) -> list[Requirement]:
+    return [each for each in map(Requirement, lines) if each.marker is None or each.marker.evaluate({"extra": extra})]
+
+
+def test_both_distributions_have_the_same_files(wheel: Path, client_wheel: Path) -> None:
+    """This includes the plugin, the manual, the entry points and the licence."""
+    whole, client = contents(wheel), contents(client_wheel)
+    assert whole.keys() == client.keys()
+    assert {"dist-info/METADATA", "dist-info/RECORD"} == {name for name in whole if whole[name] != client[name]}
+
+
+def test_both_distributions_have_the_same_build_requirements() -> None:
+    files = [ROOT / "pyproject.toml", ROOT / "distributions" / "client" / "pyproject.toml"]
+    whole, client = (re.findall(r"^requires = .+", path.read_text("utf-8"), re.MULTILINE) for path in files)
+    assert whole == client
+
+
+def test_the_client_requires_only_msgspec_and_full_requires_the_same_as_hraft(wheel: Path, client_wheel: Path) -> None:
+    assert ["msgspec"] == [each.name for each in requirements(client_wheel)]
+    whole, full = (
+        {(each.name, frozenset(each.extras), each.specifier) for each in found}
+        for found in (requirements(wheel), requirements(client_wheel, "full"))
+    )
+    assert whole == full
+    assert set(USES) == set(message_from_bytes(contents(client_wheel)["dist-info/METADATA"]).get_all("Provides-Extra", []))
+
+
+def test_the_client_refuses_to_build_a_source_distribution(sdist: Path, tmp_path: Path) -> None:
+    client = shutil.copytree(sdist, tmp_path / "copy") / "distributions" / "client"
+    assert "build a wheel" in failure(sys.executable, "-c", BUILD, "build_sdist", str(tmp_path), cwd=client)
+    assert [] == list(tmp_path.rglob("hraft_client*.tar.gz"))
+
+
+def client_environment(client_wheel: Path, folder: Path, extra: str, *libraries: str) -> str:
+    """Install `hraft-client` with exactly the libraries of an extra and the given libraries. Return the environment's Python.
+
+    The libraries are links into the environment of the tests, so no package index is needed.
+    """
+    python = environment_with(client_wheel, folder)
+    [installed] = folder.glob("lib/*/site-packages")
+    (installed / "libraries.pth").unlink()
+    waiting = [*requirements(client_wheel, extra), *map(Requirement, libraries)]
+    seen = set()
+    while waiting:
+        requirement = waiting.pop()
+        library = metadata.distribution(requirement.name)
+        for each in ("", *requirement.extras):
+            if (canonicalize_name(requirement.name), each) not in seen:
+                seen.add((canonicalize_name(requirement.name), each))
+                waiting += applicable(library.requires or [], each)
+        for file in library.files or []:
+            link = installed / file
+            if file.parts[0] != ".." and file.suffix != ".pyc" and not link.is_symlink():
+                link.parent.mkdir(parents=True, exist_ok=True)
+                link.symlink_to(file.locate())
+    return str(python)
+
+
+#: For each extra, a program that needs it.
+USES = {
+    "asyncio": "from hraft import AsyncioClient",
+    "twisted": "from hraft import TwistedClient; TwistedClient()",
+    "celery": "import hraft.contrib.celery",
+    "limits": "import hraft.contrib.limits",
+    "yaml": "from hraft.cli.store.key_files.formats import READERS; list(READERS['yaml']('a: b', print))",
+    "full": "from hraft import HraftService",
+}
+HELP = "import hraft, pydoc; assert 'BlockingClient' in pydoc.render_doc(hraft)"
+
+
+@pytest.mark.parametrize("extra", USES)
+def test_each_extra_provides_its_feature(client_wheel: Path, tmp_path: Path, extra: str) -> None:
+    # YAML is read by the `hraft` command, which needs the extra `full`.
+    libraries = [str(each) for each in requirements(client_wheel, "full")] if extra == "yaml" else []
+    python = client_environment(client_wheel, tmp_path / "fresh", extra, *libraries)
+    run(python, "-c", f"{USES[extra]}; {HELP}", cwd=tmp_path)
+
+
+def test_the_extra_full_runs_nodes_in_tests(client_wheel: Path, tmp_path: Path) -> None:
+    python = client_environment(client_wheel, tmp_path / "fresh", "full", "pytest")
+    (tmp_path / "test_application.py").write_text(TEST_OF_AN_APPLICATION)
+    assert "1 passed" in run(python, "-m", "pytest", "test_application.py", cwd=tmp_path)
+    assert "the extra `yaml`" in failure(python, "-c", USES["yaml"], cwd=tmp_path)
+
+
+def test_each_missing_library_names_its_extra(client_wheel: Path, tmp_path: Path) -> None:
+    python = client_environment(client_wheel, tmp_path / "fresh", "", "pytest")
+    for extra in USES.keys() - {"yaml"}:
+        assert f"the extra `{extra}`" in failure(python, "-c", USES[extra], cwd=tmp_path).splitlines()[-1]
+    for arguments in (["--help"], ["serve", "--inmem"]):
+        [line] = failure(str(tmp_path / "fresh" / "bin" / "hraft"), *arguments, cwd=tmp_path).splitlines()
+        assert "the extra `full`" in line
+    tests = "def test_plain(): pass\ndef test_node(hraft_node): pass\ndef test_cluster(hraft_cluster): pass"
+    (tmp_path / "test_application.py").write_text(tests)
+    printed = failure(python, "-m", "pytest", "test_application.py", cwd=tmp_path)
+    assert "1 passed, 2 errors" in printed
+    assert 2 == len(re.findall(r"^E .*the extra `full`", printed, re.MULTILINE))
+
+
+def test_a_twisted_application_starts_without_klein(client_wheel: Path, tmp_path: Path) -> None:
+    python = client_environment(client_wheel, tmp_path / "fresh", "twisted")
+    assert "hraft" in run(python, "-m", "twisted", "--help", cwd=tmp_path)
+    assert "--listen" in run(python, "-m", "twisted", "web", "--help", cwd=tmp_path)
+    [line] = failure(python, "-m", "twisted", "hraft", "--inmem", cwd=tmp_path).splitlines()
+    assert "the extra `full`" in line
+
+
+def test_a_wrong_certificate_is_reported_with_cryptography_but_without_pyopenssl(client_wheel: Path, tmp_path: Path) -> None:
+    python = client_environment(client_wheel, tmp_path / "fresh", "", "cryptography")
+    program = "import hraft; hraft.BlockingClient('https://localhost:1', cacert='missing.pem')"
+    assert "CertificateUnusable" in failure(python, "-c", program, cwd=tmp_path).splitlines()[-1]
+
+
+def test_the_example_of_the_readme_needs_only_the_client_and_msgspec(client_wheel: Path, tmp_path: Path, cluster) -> None:
+    python = client_environment(client_wheel, tmp_path / "fresh", "")
+    [node] = cluster.start(1, "--inmem")
+    example = re.findall(r"```python\n(.+?)```", (ROOT / "README.md").read_text("utf-8"), re.DOTALL)[0]
+    program = f"import os; os.environ['HRAFT_ENDPOINTS'] = 'http://{node.http_address}'\n{example}"
+    assert "50 rows\n" == run(python, "-c", program, cwd=tmp_path)
 
 
 def test_plugin_of_an_editable_install(sdist: Path, tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from tests.support.paths import ROOT
 BASE = (
     "old_names",
     "errors",
+    "extras",
     "limits",
     "feature_level",
     "durations",
@@ -27,9 +28,10 @@ BASE = (
 )
 #: The layers of docs/architecture.md from the bottom up: a package or module, and the packages and modules that it may import.
 MAY_IMPORT: dict[str, tuple[str, ...]] = {
-    "__init__": (),
+    "__init__": ("extras",),
     "old_names": (),
     "errors": (),
+    "extras": (),
     "limits": (),
     "feature_level": (),
     "durations": (),
@@ -83,9 +85,12 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
         "web",
         "etcd",
     ),
-    "serve": ("operating_system",),
+    "serve": (
+        "extras",
+        "operating_system",
+    ),
     "cli": (*BASE, "__init__", "raft", "kv", "net", "storage", "auth", "client", "server.node_process", "study", "lab"),
-    "__main__": ("cli", "serve"),
+    "__main__": ("cli", "extras", "serve"),
     "simulation": (
         *BASE,
         "time_budget",
@@ -101,9 +106,9 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
         "web",
         "server.lease_expiry",
     ),
-    # Only the public names, so that each adapter is also an example for one outside of hraft.
-    "contrib": ("__init__",),
-    "testing": ("client.isolation", "old_names", "simulation", "server.node_process"),
+    # Only the public names, so that each adapter is also an example for one outside of hraft. `extras` only explains imports.
+    "contrib": ("__init__", "extras"),
+    "testing": ("client.isolation", "extras", "old_names", "simulation", "server.node_process"),
 }
 #: The parts of the largest layers, from the bottom up. Those in one row do not import each other.
 PARTS = {

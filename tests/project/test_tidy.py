@@ -119,7 +119,7 @@ def test_no_machine_paths() -> None:
     """The code must not depend on the directories of one machine."""
     assert [] == [
         f"{source.path}: {match.group()}"
-        for source in sources("hraft", "docs", "twisted")
+        for source in sources("hraft", "docs", "twisted", "distributions")
         for match in MACHINE_PATH.finditer(source.text)
     ]
 

@@ -19,6 +19,11 @@ class _Maker(ServiceMaker):
                 from hraft.operating_system import handle_early_signals
 
                 handle_early_signals()
+
+                from hraft.extras import why_no_node_can_run
+
+                if problem := why_no_node_can_run():
+                    raise SystemExit(problem)
             return super().options
         except KeyboardInterrupt:
             raise SystemExit(130) from None

@@ -80,7 +80,7 @@ def import_keys(
     A JSON file can also be the output of `consul kv export` or `etcdctl get -w json`. If all values in etcdctl's output are
     empty, the output may come from `--keys-only`. Such a file is refused if it would overwrite a non-empty value.
 
-    To import YAML, install `hraft[yaml]`. A YAML file sets the same keys as the equivalent JSON. A value such as `1.10` is stored
+    Importing YAML needs the extra `yaml`. A YAML file sets the same keys as the equivalent JSON. A value such as `1.10` is stored
     as it is written. The values `no`, `010` and `22:22` are also stored as written; they count as strings and get a warning.
     Duplicate names, multiple documents and unsupported tags such as `!include` are refused. YAML aliases are refused if expanding
     them adds more than 100,000 names and values, or 16 million characters.

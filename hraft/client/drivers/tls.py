@@ -7,10 +7,10 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from importlib.util import find_spec
 
 from hraft.client.drivers.forks import delaying_forks
 from hraft.errors import CertificateUnusable
+from hraft.extras import first_missing
 from hraft.net.pem import PEM_FILE_BYTES, certificates_in, key_in
 from hraft.net.secrets import stamp_of_file
 
@@ -96,7 +96,7 @@ class TlsFiles:
             return _context(authorities, chain, key)
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError.
             unusable = CertificateUnusable(f"cacert {self.cacert}, cert {self.cert}, key {self.key}: {error}")
-            if find_spec("cryptography") is None:  # A client-only installation may lack this package.
+            if first_missing(("cryptography", "OpenSSL", "service_identity")):  # They are optional in `hraft-client`.
                 raise unusable from error
             # Try again with `cryptography`, which is slow to import and therefore only used after a failure. `load` can report
             # which file is wrong and why, or reorder a chain in which the key's certificate is not the first.

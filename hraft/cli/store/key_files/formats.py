@@ -17,12 +17,13 @@ from hraft.cli.store.key_files.env import read_env, write_env
 from hraft.cli.store.key_files.nested import NonString, json_in_parts, listed, read_json, read_toml
 from hraft.cli.store.key_files.other_stores import etcd_in_parts
 from hraft.cli.store.key_files.table import read_csv, write_csv
+from hraft.extras import explain_missing
 from hraft.kv.json_input import in_utf8
 
 
 def _read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
     if find_spec("yaml") is None:
-        raise ValueError("YAML needs the extra `yaml` of hraft; to add it, run: pip install PyYAML")
+        raise ValueError(explain_missing("YAML", "yaml", "yaml"))
     from hraft.cli.store.key_files.yaml_documents import read_yaml
 
     return read_yaml(text, warn)

@@ -237,5 +237,5 @@ def test_a_test_can_assign_the_attributes_that_earlier_releases_had(client):
 def test_an_installation_of_only_the_client_has_help_and_names_what_is_missing(tmp_path):
     ended = run_program(ONLY_THE_CLIENT, tmp_path)
     assert ended.stderr.startswith("the hraft command needs the module"), ended.stderr
-    advice = [line.rpartition(": ")[2] for line in ended.stdout.splitlines()]
-    assert ["run `pip install aiohttp`", "install hraft again without --no-deps"] == advice
+    assert "the extra `full`" in ended.stderr
+    assert ["asyncio", "twisted"] == [line.split("`")[1] for line in ended.stdout.splitlines()]
