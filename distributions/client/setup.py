@@ -34,6 +34,8 @@ setup(
         "twisted": hraft["TWISTED_CLIENT"],
         "full": hraft["FULL"],
         **hraft["SHARED_EXTRAS"],
+        # The adapter has a storage for asyncio, so it imports AsyncioClient.
+        "limits": [hraft["LIMITS"], *hraft["ASYNCIO_CLIENT"]],
     },
     cmdclass={"sdist": RefusedSdist},
     **hraft["shared_arguments"](ROOT),

@@ -20,21 +20,6 @@ from math import floor
 from typing import Any, Generic, NamedTuple, ParamSpec, TypeVar
 from urllib.parse import unquote
 
-from hraft import (
-    AsyncioClient,
-    BlockingClient,
-    Compare,
-    Comparison,
-    Credentials,
-    HraftError,
-    Increment,
-    KeyValue,
-    Put,
-    Refused,
-    Txn,
-    TxnDone,
-    TxnResult,
-)
 from hraft.contrib.keys import key_part
 from hraft.contrib.outages import CircuitBreaker
 from hraft.extras import needing_extra
@@ -44,6 +29,22 @@ with needing_extra(__name__, "limits"):
     from limits.aio import storage as asyncio_storage
     from limits.errors import ConfigurationError
     from limits.storage.base import TimestampedSlidingWindow
+
+    from hraft import (
+        AsyncioClient,
+        BlockingClient,
+        Compare,
+        Comparison,
+        Credentials,
+        HraftError,
+        Increment,
+        KeyValue,
+        Put,
+        Refused,
+        Txn,
+        TxnDone,
+        TxnResult,
+    )
 
 __all__: list[str] = []
 
