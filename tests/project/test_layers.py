@@ -28,10 +28,10 @@ BASE = (
 )
 #: The layers of docs/architecture.md from the bottom up: a package or module, and the packages and modules that it may import.
 MAY_IMPORT: dict[str, tuple[str, ...]] = {
+    "extras": (),
     "__init__": ("extras",),
     "old_names": (),
     "errors": (),
-    "extras": (),
     "limits": (),
     "feature_level": (),
     "durations": (),
