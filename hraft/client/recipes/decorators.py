@@ -7,13 +7,19 @@ elsewhere, and therefore without the lock.
 from __future__ import annotations
 
 import inspect
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from types import FunctionType, MethodType
+from types import AsyncGeneratorType, FunctionType, GeneratorType, MethodType
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 
 _INNERMOST = "hraft's decorator goes innermost, directly above the `def`"
+_CONTEXT_MANAGER_DECORATORS: tuple[Any, ...] = (contextmanager, asynccontextmanager)
+#: All functions that `@contextmanager` returns share one code object, and so do those of `@asynccontextmanager`.
+_CONTEXT_MANAGER_CODES = [decorate(iter).__code__ for decorate in _CONTEXT_MANAGER_DECORATORS]
+#: The private classes of what those functions return. Other context managers, such as open files, are ordinary results.
+_CONTEXT_MANAGER_TYPES = [type(decorate(iter)(())) for decorate in _CONTEXT_MANAGER_DECORATORS]
 
 
 def check_function(function: object, *, is_async: bool) -> None:
@@ -27,7 +33,7 @@ def check_function(function: object, *, is_async: bool) -> None:
         inner = inner.func if type(inner) is partial else inner.__func__
     if type(inner) is not FunctionType:
         problem = f"an object of the type {type(inner).__name__} is not a function"
-    elif inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
+    elif inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner) or inner.__code__ in _CONTEXT_MANAGER_CODES:
         problem = f"{inner.__qualname__} is a generator, which would run without the lock (use a `with` block inside it)"
     elif inspect.iscoroutinefunction(inner) == is_async:
         return
@@ -40,7 +46,7 @@ def check_function(function: object, *, is_async: bool) -> None:
 
 def check_result(result: T) -> T:
     """Return the result of a plain function. Raises TypeError if the result is work that has yet to run."""
-    if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
+    if inspect.isawaitable(result) or isinstance(result, (GeneratorType, AsyncGeneratorType, *_CONTEXT_MANAGER_TYPES)):
         if inspect.iscoroutine(result):
             result.close()  # This prevents a second report, the warning that the coroutine was never awaited.
         problem = f"the decorated function returned an object of the type {type(result).__name__}"

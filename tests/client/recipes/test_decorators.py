@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import inspect
 import threading
+from contextlib import asynccontextmanager, contextmanager
 from datetime import timedelta
-from functools import partial
+from functools import partial, wraps
+from io import StringIO
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from hraft import BlockingClient, LockTimeout, TwistedClient
+from hraft.client.recipes.decorators import check_result
 from tests.client.client_cases import ClientTestCase
 
 
@@ -134,6 +137,24 @@ def test_whatever_would_run_without_the_lock_is_rejected(client, decorator):
     for each in (wrong, partial(wrong, 1), generator, async_generator, Task(), Task, staticmethod(right), None):
         with pytest.raises(TypeError, match="hraft's decorator goes innermost"):
             decorator(each)
+
+
+def test_a_context_manager_function_is_rejected(decorator):
+    for each in (contextmanager(generator), asynccontextmanager(async_generator)):
+        with pytest.raises(TypeError, match="is a generator, which would run without the lock"):
+            decorator(each)
+
+
+def test_a_wrapper_that_consumes_a_generator_is_accepted():
+    BlockingClient("localhost:1").lock("ledger")(wraps(generator)(lambda: list(generator())))
+
+
+def test_a_result_is_rejected_if_its_body_has_yet_to_run():
+    for each in (contextmanager(generator), asynccontextmanager(async_generator)):
+        with pytest.raises(TypeError, match="would run without the lock"):
+            check_result(each())
+    with StringIO() as file:
+        assert file is check_result(file)
 
 
 def test_a_fixed_period_cannot_decorate(client):
