@@ -53,3 +53,11 @@ def check_result(result: T) -> T:
         way_out = f"finish the work before the function returns; if there are several decorators, {_INNERMOST}"
         raise TypeError(f"{problem}, whose work would run without the lock: {way_out}")
     return result
+
+
+def check_awaited_result(result: T) -> T:
+    """Return the result of an `async def` function. Raises TypeError for a coroutine, which the function forgot to await.
+
+    Other awaitable results, such as connection pools, are ordinary values.
+    """
+    return check_result(result) if inspect.iscoroutine(result) else result

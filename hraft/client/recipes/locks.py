@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any, ParamSpec, TypeVar
 
 from hraft.client.recipes.contender import Contender
-from hraft.client.recipes.decorators import check_function
+from hraft.client.recipes.decorators import check_awaited_result, check_function
 from hraft.client.recipes.lease_keeper import LeaseKeeper
 from hraft.client.recipes.leases import Lease
 from hraft.client.results import TxnResult
@@ -81,7 +81,7 @@ class Lock(LockHandle):
         @wraps(function)
         async def run_locked(*arguments: P.args, **options: P.kwargs) -> T:
             async with Lock(self._create):
-                return await function(*arguments, **options)
+                return check_awaited_result(await function(*arguments, **options))
 
         return run_locked
 

@@ -18,7 +18,7 @@ from hraft.client.calls import Calls, calls_of
 from hraft.client.checkpoints import NUMBER, PERIOD_CHARACTERS_COUNT, check_period, numbers_of
 from hraft.client.errors import ClientError, Closed, Forbidden, LockLost, LoginNeeded, Refused
 from hraft.client.recipes.contender import Contender, this_program
-from hraft.client.recipes.decorators import check_function
+from hraft.client.recipes.decorators import check_awaited_result, check_function
 from hraft.client.results import TxnResult
 from hraft.client.routing.scope import Scope
 from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl, to_bytes, to_text
@@ -215,7 +215,7 @@ class JobRun(JobHandle):
         @wraps(function)
         async def run_once(*arguments: P.args, **options: P.kwargs) -> T | None:
             async with JobRun(self._create) as is_mine:
-                return await function(*arguments, **options) if is_mine else None
+                return check_awaited_result(await function(*arguments, **options)) if is_mine else None
 
         return run_once
 
