@@ -45,6 +45,8 @@ def to_bytes(given: str | bytes, what: str = "a key or value") -> bytes:
     way_out = "convert it first, for example with str()"
     if isinstance(given, dict | list | tuple | set):
         way_out = "encode a value with json.dumps(), and read several keys by their prefix, or with a transaction"
+    elif callable(given):
+        way_out = 'a decorator needs its arguments, as in @client.lock("name")'
     raise TypeError(f"{what} must be str or bytes, and not {_shown(given)}; {way_out}")
 
 

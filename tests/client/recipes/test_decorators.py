@@ -183,3 +183,8 @@ def test_a_fixed_period_cannot_decorate(client):
 def test_a_wrong_interval_fails_at_once(client, options, error, words):
     with pytest.raises(error, match=words):
         client.once("report", **options)
+
+
+def test_a_decorator_without_arguments_shows_the_right_form(client):
+    with pytest.raises(TypeError, match=r'@client.lock\("name"\)'):
+        client.lock(plain)
