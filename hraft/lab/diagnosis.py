@@ -6,6 +6,7 @@ earlier step. They never fail a check: only the properties do, so a variant of R
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
@@ -19,6 +20,11 @@ class Deviation(NamedTuple):
 
     text: str
     section: str
+
+    @property
+    def kind(self) -> str:
+        """The text without its nodes, numbers and entries. Deviations from the same rule have the same kind."""
+        return " ".join(word for word in self.text.split() if not re.search(r"\d|\.\.\.", word))
 
 
 def deviations_in_crash(name: str, state: State, disk: State) -> Iterator[Deviation]:

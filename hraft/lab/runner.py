@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 from typing import Any
 
 from hraft.lab import narration
 from hraft.lab.cluster import WIRE_COUNT, Envelope, LabCluster
 from hraft.lab.diagnosis import Deviation, Diagnosis, deviations_in_crash
 from hraft.lab.failures import PROPERTIES, SECTIONS, Failure, Violation
+from hraft.lab.folding import Fold
 from hraft.lab.messages import Entry
 from hraft.lab.state import PLACEHOLDER, Event, State
 from hraft.lab.student_file import Process, StudentFile, silenced
@@ -21,9 +23,9 @@ Step = tuple[str, ...]
 #: The steps that inject no fault, and so do not end a running liveness check.
 _HARMLESS_STEPS = ("pass-time", "propose", "heartbeat", "log", "help")
 #: The output of a step describes this many events in full. It then describes up to this many further events, but only those that
-#: change a node's state or cause a warning. An event that answers a client is described regardless of these limits.
+#: change a node's state. An event that answers a client or causes a warning is described regardless of these limits.
 _EVENTS_COUNT = 16
-#: The most warnings that one step reports. Further warnings are mostly consequences of the first ones.
+#: After this many warnings, a step reports only new kinds of deviations. The others are mostly consequences of the first ones.
 _WARNINGS_COUNT = 3
 _TIMERS = {"on_election_timeout": "election", "on_heartbeat_timeout": "heartbeat"}
 
@@ -33,6 +35,8 @@ class LabRunner(StepRunner[LabCluster]):
 
     The search creates the runner with `is_narrated=False`, which is several times faster. Since the search uses the same steps
     as the student, each failure that it finds can be replayed.
+
+    `is_folded` is for the report of a counterexample. It folds minor deliveries, and discards what the student's code prints.
     """
 
     NOTES = (
@@ -50,10 +54,13 @@ class LabRunner(StepRunner[LabCluster]):
         is_narrated: bool = True,
         names: Iterable[str] = ("n1", "n2", "n3"),
         processes: dict[str, Process] | None = None,
+        is_folded: bool = False,
     ) -> None:
         """Start the nodes. Raises CodeError if the student's code cannot even do that."""
         super().__init__()
         self._file, self._is_narrated = file, is_narrated
+        self._is_folded, self._fold = is_folded, Fold()
+        self._is_diagnosed = False
         self._entries_count: int | None = None
         #: The verb of the current step, and how many of the step's events were described and how many were omitted.
         self._verb, self._described_count, self._omitted_count = "", 0, 0
@@ -74,11 +81,28 @@ class LabRunner(StepRunner[LabCluster]):
         self._clients: list[tuple[str, int, str]] = []
         #: Each warning, with the number of its step.
         self._warnings: list[tuple[int, Deviation]] = []
+        #: The first deviation of each kind since `diagnose` was called.
+        self.deviations: dict[str, Deviation] = {}
         self._listen()
 
     def _listen(self) -> None:
         if self._is_narrated:
             self.cluster.before_event, self.cluster.after_event = self._announce, self._describe
+        elif self._is_diagnosed:
+            self.cluster.after_event = lambda event: self._collect(self._deviations_in(event))
+
+    def diagnose(self) -> None:
+        """Collect `deviations` from now on, in a runner that is not narrated."""
+        self._is_diagnosed = True
+        self._listen()
+
+    def _collect(self, deviations: Iterable[Deviation]) -> None:
+        for deviation in deviations:
+            self.deviations.setdefault(deviation.kind, deviation)
+
+    def _deviations_in(self, event: Event) -> Iterable[Deviation]:
+        states = {name: server.state for name, server in self.cluster.servers.items()}
+        return self._diagnosis.deviations(event, states)
 
     def apply(self, step: Step) -> None:
         """Run a step that the lab has generated, without parsing it. Raises WrongStep if the step is not possible now."""
@@ -98,12 +122,21 @@ class LabRunner(StepRunner[LabCluster]):
         else:
             lines = [f"Error: {failure}", *failure.lines]
             section = ""
+        lines += self._file.warnings
         if self._warnings:
             number, deviation = self._warnings[0]
             lines.append(f"Look first at the first warning, in step {number}: {deviation.text}.")
             section = deviation.section
         if section:
             lines.append(f"Reread Section {section} of the paper, {SECTIONS[section]}: https://raft.github.io/raft.pdf")
+        return lines
+
+    def summary(self) -> list[str]:
+        """Return the lines that introduce a counterexample: its failure, and its likely cause."""
+        lines = [f"It ends with this failure: {self.failure}"]
+        if self._warnings:
+            number, deviation = self._warnings[0]
+            lines.append(f"The first warning is in step {number}: {deviation.text}.")
         return lines
 
     def _method(self, verb: str) -> Callable[..., None]:
@@ -117,15 +150,20 @@ class LabRunner(StepRunner[LabCluster]):
     def _run(self, verb: str, words: list[str]) -> None:
         self._verb, self._described_count, self._omitted_count = verb, 0, 0
         self._heading, self._last_omitted = [], []
+        if self._is_folded:
+            self._fold, self.is_delivery_minor = Fold(is_time_passing=verb == "pass-time"), False
         if verb not in _HARMLESS_STEPS:
             self.cluster.liveness = None
         try:
-            self._method(verb)(*words)
+            with silenced() if self._is_folded else nullcontext():
+                self._method(verb)(*words)
         except Failure as failure:
             self.failure, self.cluster.harm = failure, str(failure)
             # The event that has failed is always described.
             if self._last_omitted:
                 self._omitted_count -= 1
+            elif self.is_delivery_minor:
+                self._last_omitted = self._fold.take_last()
             self._tell_omitted()
             self.told += self._last_omitted + self._heading
         else:
@@ -176,6 +214,8 @@ class LabRunner(StepRunner[LabCluster]):
         server = self.cluster.servers[node]
         if self._is_narrated:
             self.told += self._warn(deviations_in_crash(node, server.state, server.disk))
+        elif self._is_diagnosed:
+            self._collect(deviations_in_crash(node, server.state, server.disk))
         self.cluster.crash(node)
         for client in [client for client in self._clients if client[0] == node]:
             self._clients.remove(client)
@@ -227,9 +267,9 @@ class LabRunner(StepRunner[LabCluster]):
 
     def _deliver_and_describe(self, envelope: Envelope) -> None:
         if self._is_separated(envelope):
-            self.told.append(f"{self._text_of(envelope)} is lost in the partition")
+            self.told += [*self._fold.take(), f"{self._text_of(envelope)} is lost in the partition"]
         elif not self.cluster.servers[envelope.to].is_up:
-            self.told.append(f"{self._text_of(envelope)} is lost, because {envelope.to} is down")
+            self.told += [*self._fold.take(), f"{self._text_of(envelope)} is lost, because {envelope.to} is down"]
         else:
             self.cluster.deliver(envelope)
 
@@ -244,10 +284,13 @@ class LabRunner(StepRunner[LabCluster]):
     def _announce(self, name: str, method: str, arguments: tuple[Any, ...]) -> None:
         """Output the heading of an event before the student's code runs, so that `print` and `breakpoint` appear below it."""
         self._heading, self._last_omitted = [], []
+        self.is_delivery_minor = False
         if len(arguments) == 2:
             self._heading = [f"{arguments[0]}->{name} {narration.text_of(arguments[1])}"]
         elif method in _TIMERS and self._verb in ("tick", "pass-time"):
             self._heading = [f"the {_TIMERS[method]} timer of {name} fires"]
+        if self._is_folded:
+            return  # Only the effects of the event show whether its heading is needed.
         if self._described_count < _EVENTS_COUNT:
             self.told += self._heading
             self._heading = []
@@ -260,12 +303,16 @@ class LabRunner(StepRunner[LabCluster]):
             changes.append(f"{name} resets its election timer")
         sent = [f"{name}->{to} {narration.text_of(message)}" for to, message in event.sent[: 2 * _EVENTS_COUNT]]
         answers = self._answer_clients(event)
-        states = {other: server.state for other, server in self.cluster.servers.items()}
-        warnings = self._warn(self._diagnosis.deviations(event, states))
+        warnings = self._warn(self._deviations_in(event))
+        if warnings:
+            self.on_warning(name)
         lines = [*self._heading, *(f"  {line}" for line in (*changes, *answers, *sent)), *warnings]
         self._heading = []
-        limit = _EVENTS_COUNT if event.after == event.before and not warnings else 2 * _EVENTS_COUNT
-        if self._described_count < limit or answers:
+        self.is_delivery_minor = self._is_folded and self._fold.is_minor(event) and not warnings
+        limit = _EVENTS_COUNT if event.after == event.before else 2 * _EVENTS_COUNT
+        if self.is_delivery_minor and self._described_count < limit:
+            self._fold.add(event, lines)
+        elif self._described_count < limit or answers or warnings:
             self._tell_omitted()
             self.told += lines
             self._described_count += 1
@@ -274,6 +321,7 @@ class LabRunner(StepRunner[LabCluster]):
             self._last_omitted = lines
 
     def _tell_omitted(self) -> None:
+        self.told += self._fold.take()
         if self._omitted_count:
             self.told.append(f"... {self._omitted_count:,} more {'event' if self._omitted_count == 1 else 'events'}")
             self._omitted_count = 0
@@ -284,7 +332,8 @@ class LabRunner(StepRunner[LabCluster]):
         for deviation in deviations:
             number = len(self.played) + 1
             reported = [earlier for earlier_number, earlier in self._warnings if earlier_number == number]
-            if deviation not in reported and len(reported) < _WARNINGS_COUNT:
+            is_new_kind = all(earlier.kind != deviation.kind for earlier in reported)
+            if is_new_kind or (deviation not in reported and len(reported) < _WARNINGS_COUNT):
                 self._warnings.append((number, deviation))
                 lines.append(f"Warning: {deviation.text}")
         return lines

@@ -19,10 +19,14 @@ _LINKS_COUNT = 8
 
 
 class Shrinker:
-    """Shrinks failed runs of one file, within one budget for all of them."""
+    """Shrinks failed runs of one file, within one budget for all of them.
 
-    def __init__(self, file: StudentFile) -> None:
+    With `deviation_kind`, a run counts as failed if and only if it has a deviation of that kind.
+    """
+
+    def __init__(self, file: StudentFile, deviation_kind: str | None = None) -> None:
         self._file = file
+        self._deviation_kind = deviation_kind
         self._events_count = 0
 
     @property
@@ -57,6 +61,8 @@ class Shrinker:
         if self.is_exhausted:
             return None
         runner = LabRunner(self._file, is_narrated=False)
+        if self._deviation_kind is not None:
+            runner.diagnose()
         possible = []
         for step in steps:
             if not _fits(step, runner):
@@ -66,10 +72,15 @@ class Shrinker:
             except WrongStep:
                 continue
             possible.append(step)
-            if runner.failure:
+            if runner.failure or self._has_failed(runner):
                 break
         self._events_count += runner.cluster.events_count + len(steps)
-        return possible if runner.failure else None
+        return possible if self._has_failed(runner) else None
+
+    def _has_failed(self, runner: LabRunner) -> bool:
+        if self._deviation_kind is None:
+            return runner.failure is not None
+        return self._deviation_kind in runner.deviations
 
 
 def _fits(step: Step, runner: LabRunner) -> bool:

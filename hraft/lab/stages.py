@@ -4,18 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from random import Random
 from typing import NamedTuple
 
 from hraft.lab import scenarios
+from hraft.lab.diagnosis import Deviation
 from hraft.lab.failures import CodeError, Failure
 from hraft.lab.moves import Level, Run, RunFailed
-from hraft.lab.runner import Step
+from hraft.lab.runner import LabRunner, Step
 from hraft.lab.shrinking import Shrinker
 from hraft.lab.student_file import Process, StudentFile, silenced
+from hraft.study.steps import WrongStep
 
 DEFAULT_RUNS_COUNT = 1500
+#: The check tries this many runs of every stage before the remaining runs. They include each directed scenario. Only these runs
+#: are diagnosed for deviations from Figure 2, because the diagnosis slows a run down.
+FIRST_RUNS_COUNT = 100
 #: After a failure, the search tries more runs, because another failure may shrink to fewer steps. These constants limit the
 #: number of further runs and of further failures. The search also stops once a failure has at most `_FEW_STEPS_COUNT` steps.
 _FURTHER_RUNS_COUNT, _FURTHER_FAILURES_COUNT, _FEW_STEPS_COUNT = 200, 6, 8
@@ -53,19 +58,47 @@ class Result:
     events_count: int = 0
     failure: Failure | None = None
     steps: list[Step] | None = None
+    #: Maps each kind of deviation from Figure 2 to the steps of the first run that has shown it.
+    deviations: dict[str, list[Step]] = field(default_factory=dict)
+    #: The copies of the student's module that the runs share.
+    processes: dict[str, Process] = field(default_factory=dict)
 
 
-def search(file: StudentFile, level: Level, runs_count: int, seed: int, on_run: Callable[[int], object] = int) -> Result:
+def search_first_runs(file: StudentFile, runs_count: int, seed: int) -> list[Result]:
+    """Try the first runs of each stage, and return a result for each stage, from which `search` can continue.
+
+    This ends early at a stage that fails, or whose methods are still empty.
+    """
+    results = [Result() for _ in STAGES]
+    # If the nodes cannot start, `search` raises the same error again when it continues.
+    with suppress(CodeError):
+        for stage, result in zip(STAGES, results, strict=True):
+            if any(map(file.is_empty, stage.methods)):
+                break
+            search(file, stage.level, min(runs_count, FIRST_RUNS_COUNT), seed, result=result)
+            if result.failure:
+                break
+    return results
+
+
+def search(
+    file: StudentFile,
+    level: Level,
+    runs_count: int,
+    seed: int,
+    on_run: Callable[[int], object] = int,
+    result: Result | None = None,
+) -> Result:
     """Try up to `runs_count` runs until one fails, and shrink that run.
 
-    After each run that passes, `on_run` is called with the number of runs so far. Raises CodeError if the nodes cannot start. If
-    the student's code is deterministic, the same arguments give the same result on each machine.
+    If `result` is given, the search continues after the runs of that result, and updates it. After each run that passes, `on_run`
+    is called with the number of runs so far. Raises CodeError if the nodes cannot start. If the student's code is deterministic,
+    the same arguments give the same result on each machine.
     """
-    result = Result()
-    processes: dict[str, Process] = {}
-    while result.runs_count < runs_count:
+    result = result or Result()
+    while result.runs_count < runs_count and result.failure is None:
         with silenced():
-            run = _try_with_shared_processes(file, level, seed, result.runs_count, processes)
+            run = _try_with_shared_processes(file, level, seed, result.runs_count, result.processes)
         result.runs_count += 1
         result.events_count += run.cluster.events_count
         if run.runner.failure:
@@ -73,8 +106,31 @@ def search(file: StudentFile, level: Level, runs_count: int, seed: int, on_run: 
             with silenced():
                 result.steps = _shortest_failure(file, run, seed, result.runs_count)
             break
+        for kind in run.runner.deviations:
+            result.deviations.setdefault(kind, run.steps)
         on_run(result.runs_count)
     return result
+
+
+def shortest_deviations(file: StudentFile, results: list[Result]) -> list[tuple[Deviation, list[Step]]]:
+    """Return one deviation of each kind that the searches have seen, with a few steps that show it."""
+    runs: dict[str, list[Step]] = {}
+    for result in results:
+        for kind, steps in result.deviations.items():
+            runs.setdefault(kind, steps)
+    found = []
+    for kind, steps in runs.items():
+        with silenced():
+            shortest = Shrinker(file, kind).shrink(steps)
+            runner = LabRunner(file, is_narrated=False)
+            runner.diagnose()
+            with suppress(WrongStep):
+                for step in shortest:
+                    runner.apply(step)
+        # The deviation does not recur if its cause was a global variable that an earlier run had changed.
+        if kind in runner.deviations:
+            found.append((runner.deviations[kind], shortest))
+    return found
 
 
 def _try_with_shared_processes(file: StudentFile, level: Level, seed: int, number: int, processes: dict[str, Process]) -> Run:
@@ -96,6 +152,8 @@ def _try_run(file: StudentFile, level: Level, seed: int, number: int, processes:
     chance = Random(f"{seed} {level.value} {number}")
     scenario, size = scenarios.choose(number, level)
     run = Run(file, size, level, chance, processes)
+    if number < FIRST_RUNS_COUNT:
+        run.runner.diagnose()
     try:
         scenario(run)
         can_replicate = run.cluster.entries_count != 0

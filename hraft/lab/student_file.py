@@ -28,6 +28,8 @@ _MODULE = "raft_of_student"
 _REFUSED_MODULES = ("threading", "asyncio")
 #: A report quotes only the innermost calls, which matters for an endless recursion.
 _FRAMES_COUNT = 5
+#: Maps the paper's names of a node's variables to the attributes that the lab reads.
+_PAPER_NAMES = {"commitIndex": "commit_index", "currentTerm": "current_term", "votedFor": "voted_for"}
 
 
 class StudentFile:
@@ -51,6 +53,8 @@ class StudentFile:
             raise CodeError(f"{self.name} is no valid Python: {error}") from None
         with silenced():
             self._class = Process(self).raft_class
+        #: A line for each attribute that the file sets under the paper's name, which the lab does not read.
+        self.warnings = self._spelling_warnings(tree)
 
     def is_empty(self, method: str) -> bool:
         """Return whether the student has not written a method yet."""
@@ -70,6 +74,23 @@ class StudentFile:
         if number is None or not 0 < number <= len(self._lines):
             return []
         return [f"  {self.name}, line {number}{place}", f"    {self._lines[number - 1].strip():.200}"]
+
+    def _spelling_warnings(self, tree: ast.Module) -> list[str]:
+        class_names = {each.__name__ for each in self._class.__mro__}
+        classes = [node for node in ast.walk(tree) if isinstance(node, ast.ClassDef) and node.name in class_names]
+        attributes = [node for each in classes for node in ast.walk(each) if isinstance(node, ast.Attribute)]
+        assigned = [node for node in attributes if isinstance(node.ctx, ast.Store)]
+        warnings = []
+        for paper_name, name in _PAPER_NAMES.items():
+            numbers = [node.lineno for node in assigned if ast.unparse(node) == f"self.{paper_name}"]
+            # A property can pass the value on to the right attribute.
+            is_property = isinstance(getattr(self._class, paper_name, None), property)
+            if numbers and not is_property:
+                warnings.append(
+                    f"Warning: line {min(numbers)} of {self.name} sets self.{paper_name}, "
+                    f"but the lab reads only self.{name}; rename the attribute."
+                )
+        return warnings
 
     def _refuse_concurrency(self, tree: ast.Module) -> None:
         for node in ast.walk(tree):

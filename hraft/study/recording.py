@@ -24,8 +24,8 @@ from hraft.study.views import NodeView, SteppedCluster, are_separated
 #: The maximum number of log entries that a frame shows for each node. A frame shows the highest indexes that exist in the
 #: cluster.
 _COLUMNS_COUNT = 11
-#: The diagram shows only the end of a long step, and always less than this many units of logical time. Messages of the step that
-#: ended before that are not recorded.
+#: The diagram shows only the end of a long step, and always less than this many units of logical time. If the step has a warning,
+#: the diagram shows the time around its first warning instead. The other messages of the step are not recorded.
 _VISIBLE_TIME = 30
 #: The logical time between two consecutive events of one node.
 _EVENT_TIME = 0.25
@@ -79,6 +79,15 @@ class Arrow(msgspec.Struct):
     #: If the message was lost while a partition separated its sender and receiver, the name of the node that the diagram draws
     #: just above that partition (see `Barrier.above`). Otherwise None.
     barrier: str | None = None
+    #: Whether the message does not matter for a counterexample. The diagram draws such a message faintly.
+    is_minor: bool = False
+
+
+class Moment(msgspec.Struct, frozen=True):
+    """The node and the logical time of an event."""
+
+    node: str
+    time: float
 
 
 class Barrier(msgspec.Struct, frozen=True):
@@ -119,6 +128,8 @@ class Frame(msgspec.Struct, frozen=True):
     harm: str
     first_index: int
     nodes: list[NodeState]
+    #: The event that has caused the step's first warning, if there is one.
+    first_warning: Moment | None = None
 
 
 class Recording(msgspec.Struct):
@@ -132,6 +143,10 @@ class Recording(msgspec.Struct):
     sentences: list[str] = []
     scenes: list[Scene] = []
     frames: list[Frame] = []
+
+    def open_with_harm(self, explanation: Iterable[str]) -> None:
+        """Show the failure of the last frame also on the first frame, with these lines of explanation."""
+        self.frames[0] = replace(self.frames[0], harm=self.frames[-1].harm, told=[printable(line) for line in explanation])
 
 
 def record(title: str, lines: Iterable[tuple[int, str]], without: str | None = None, is_typed: bool = False) -> Recording:
@@ -272,6 +287,7 @@ class _Recorder:
             harm=printable(stage.harm or ""),
             first_index=first_index,
             nodes=[_state_of(node, first_index, timeline.commit_indexes.get(node.name, 0)) for node in nodes],
+            first_warning=timeline.first_warning,
         )
 
 
@@ -285,6 +301,8 @@ class _Timeline:
         #: The last known commit index of each node. It is kept while a node is down, so that the page still shows what the node
         #: had committed.
         self.commit_indexes: dict[str, int] = {}
+        self.first_warning: Moment | None = None
+        self._stage: StepRunner[Any] | None = None
         self._frame = 0
         self._times: dict[str, float] = {}
         self._roles: dict[str, tuple[str, int]] = {}
@@ -297,8 +315,10 @@ class _Timeline:
         deliver, settle, crash = cluster.deliver, cluster.settle, cluster.crash
 
         def observed_deliver(envelope: Any) -> None:
-            self._arrive(envelope)
+            arrow = self._arrive(envelope)
             deliver(envelope)
+            if arrow and self._stage:
+                arrow.is_minor = self._stage.is_delivery_minor
 
         def observed_settle(name: str) -> None:
             settle(name)
@@ -319,6 +339,8 @@ class _Timeline:
         """Run the step `line`, record its events under the frame number `frame`, and return the step's output lines."""
         start, messages_count, partitions = self.start, len(self.scene.messages), list(self.cluster.partitions)
         self._frame, self.start = frame, self.end
+        self._stage, self.first_warning = stage, None
+        stage.on_warning = self._note_warning
         try:
             told = stage.play(line)
         except WrongStep:
@@ -340,8 +362,20 @@ class _Timeline:
 
         The first `kept_count` arrows of the scene are always kept.
         """
-        messages, earliest = self.scene.messages, self.end - _VISIBLE_TIME
-        messages[kept_count:] = [arrow for arrow in messages[kept_count:] if arrow.fate == "waiting" or arrow.end_time > earliest]
+        messages = self.scene.messages
+        messages[kept_count:] = filter(self._is_visible, messages[kept_count:])
+
+    def _is_visible(self, arrow: Arrow) -> bool:
+        if arrow.fate == "waiting" or arrow.end_time > self.end - _VISIBLE_TIME:
+            return True
+        if self.first_warning is None:
+            return False
+        time = self.first_warning.time
+        return arrow.end_time > time - _VISIBLE_TIME and arrow.sent_time < time + _VISIBLE_TIME
+
+    def _note_warning(self, name: str) -> None:
+        if self.first_warning is None:
+            self.first_warning = Moment(name, self._time_of(name))
 
     def _note_losses(self, partitions: list[frozenset[str]]) -> None:
         """Mark as lost each message that has left the cluster's `wire` without being delivered."""
@@ -356,12 +390,13 @@ class _Timeline:
     def _time_of(self, name: str) -> float:
         return max(self._times.get(name, 0), self.start + _EVENT_TIME)
 
-    def _arrive(self, envelope: Any) -> None:
+    def _arrive(self, envelope: Any) -> Arrow | None:
         if self.cluster.view(envelope.to).role == "down":
-            return
+            return None
         _, arrow = self._waiting.pop(id(envelope))
         arrow.fate, arrow.end_frame = "delivered", self._frame
         arrow.end_time = self._times[envelope.to] = max(arrow.sent_time + 1, self._time_of(envelope.to) + _EVENT_TIME)
+        return arrow
 
     def _observe(self, name: str) -> None:
         """Record any change of a node's role or term, and the messages that the node has sent since its previous event."""

@@ -125,6 +125,10 @@ class StepRunner(ABC, Generic[ClusterType]):
         #: A callback that receives each output line of a step, at the latest when the step ends. It does not receive the lines
         #: from `conclusion`.
         self.on_line: Callable[[str], object] = lambda line: None
+        #: A callback for each event that causes a warning. It receives the name of the event's node.
+        self.on_warning: Callable[[str], object] = lambda name: None
+        #: Whether the latest event was the delivery of a message that does not matter for a counterexample.
+        self.is_delivery_minor = False
         self._flushed_count = 0
 
     @property

@@ -15,7 +15,9 @@ SOURCES = {"solution": SOLUTION, **{variant or "plain": switched(variant) for va
 @pytest.mark.parametrize("name", SOURCES)
 def test_a_right_raft_passes_the_default_check(tmp_path, name):
     (tmp_path / "raft.py").write_text(SOURCES[name], "utf-8")
-    assert "No bug was found" in hraft("lab", "check", tmp_path / "raft.py")
+    output = hraft("lab", "check", tmp_path / "raft.py")
+    assert "No bug was found" in output
+    assert "Warning" not in output or "literal-commit-rule" in name
 
 
 @pytest.mark.parametrize("name", SOURCES)

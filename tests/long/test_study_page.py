@@ -17,6 +17,7 @@ from hraft.study.recording import record
 from hraft.study.rules import RULES
 from hraft.study.steps import steps_in
 from tests.support.browser import OUTPUT, chromium
+from tests.support.lab_students import hraft, solution_with
 from tests.support.processes import PATIENCE_SECONDS
 from tests.support.requirements import needs_posix
 
@@ -85,6 +86,17 @@ def test_a_lesson_fits_the_screen_and_shows_harm_only_without_its_rule(opened, l
     assert [] == page.evaluate(CUT_OFF)
     page.screenshot(path=OUTPUT / f"lesson-{lesson}-{without or 'safe'}.png")
     assert bool(without) == page.is_visible("#harm")
+
+
+def test_a_counterexample_opens_with_its_harm_and_draws_a_long_step_from_its_first_warning(browser, tmp_path):
+    (tmp_path / "raft.py").write_text(solution_with("self.voted_for = None", "pass"), "utf-8")
+    hraft("lab", "check", tmp_path / "raft.py", "--html", tmp_path / "page.html", code=1)
+    with browser.new_page(viewport=PROJECTOR, offline=True) as page:
+        page.goto((tmp_path / "page.html").as_uri())
+        assert page.locator("#harm").bounding_box()["y"] < page.locator("#picture").bounding_box()["y"]
+        assert "does not set voted_for to None" in page.inner_text("#sentence")
+        page.keyboard.press("End")
+        assert 0 < page.locator("#picture .warning").bounding_box()["x"] < PROJECTOR["width"] / 4
 
 
 def test_keys_and_buttons_go_forward_and_back(opened):

@@ -5,16 +5,27 @@ from __future__ import annotations
 import os
 import shlex
 import sys
+from contextlib import suppress
 from importlib.resources import files
 
 import click
 
 from hraft.cli.learning.files import check_page_path, fail, load_student_file, write_page
 from hraft.cli.learning.terminal import Screen, say
+from hraft.lab.diagnosis import Deviation
 from hraft.lab.failures import CodeError
-from hraft.lab.runner import LabRunner
-from hraft.lab.stages import DEFAULT_RUNS_COUNT, STAGES, Result, Stage, search
-from hraft.lab.student_file import StudentFile, silenced, without_breakpoints
+from hraft.lab.runner import LabRunner, Step
+from hraft.lab.stages import (
+    DEFAULT_RUNS_COUNT,
+    FIRST_RUNS_COUNT,
+    STAGES,
+    Result,
+    Stage,
+    search,
+    search_first_runs,
+    shortest_deviations,
+)
+from hraft.lab.student_file import StudentFile, silenced
 from hraft.study.recording import Recording, record_into
 from hraft.study.steps import WrongStep
 
@@ -79,23 +90,39 @@ def check(file: str, runs_count: int, seed: int, html: str | None) -> None:
         check_page_path(html, file)
     try:
         student_file = load_student_file(file)
-        events_count = 0
-        for number, stage in enumerate(STAGES, 1):
-            result = _check_stage(student_file, number, stage, runs_count, seed)
+        for warning in student_file.warnings:
+            say(warning)
+        results = search_first_runs(student_file, runs_count, seed)
+        if any(result.failure for result in results):
+            # Report that failure at once, without the remaining runs of the earlier stages.
+            runs_count = min(runs_count, FIRST_RUNS_COUNT)
+        for number, (stage, result) in enumerate(zip(STAGES, results, strict=True), 1):
+            _check_stage(student_file, number, stage, runs_count, seed, result)
             if result.steps is not None:
                 _explain(student_file, file, number, result, html)
                 raise click.exceptions.Exit(1)
-            events_count += result.events_count
+        deviations = shortest_deviations(student_file, results)
     except CodeError as error:
         fail(error)
+    events_count = sum(result.events_count for result in results)
     say(f"No bug was found in {len(STAGES) * runs_count:,} runs, with {events_count:,} calls of your methods.")
     say("That is no proof. --runs tries more runs, and --seed tries other ones.")
     if html is not None:
         say(f"There is no counterexample, so {click.format_filename(html)} was not written.")
+    if deviations:
+        _list_deviations(file, deviations)
 
 
-def _check_stage(file: StudentFile, number: int, stage: Stage, runs_count: int, seed: int) -> Result:
-    """Run one stage, and print one line with its progress. Exits if a method of the stage is still empty."""
+def _list_deviations(path: str, deviations: list[tuple[Deviation, list[Step]]]) -> None:
+    say("\nYour code deviates from Figure 2 of the paper, although that has violated no property in these runs.")
+    for deviation, steps in deviations:
+        say(f"\nWarning: {deviation.text} (Section {deviation.section}). These steps show it:\n")
+        say("\n".join(f"    {' '.join(step)}" for step in steps))
+    say(f"\nTo replay a warning, save its steps as steps.txt, and run: hraft study steps.txt --with {_quoted(path)}")
+
+
+def _check_stage(file: StudentFile, number: int, stage: Stage, runs_count: int, seed: int, result: Result) -> None:
+    """Continue the search of one stage in `result`, and print a line with its progress. Exits if a method is still empty."""
     click.echo(f"Stage {number} of {len(STAGES)}, {stage.title} ", nl=False)
     if empty := [method for method in stage.methods if file.is_empty(method)]:
         say("... is not written yet.")
@@ -104,32 +131,40 @@ def _check_stage(file: StudentFile, number: int, stage: Stage, runs_count: int, 
             say(f"This stage also needs {', '.join(empty[1:])}.")
         raise click.exceptions.Exit(1)
 
-    def show_progress(count: int) -> None:
-        if count * _DOTS_COUNT // runs_count > (count - 1) * _DOTS_COUNT // runs_count:
-            click.echo(".", nl=False)
+    dots_count = 0
 
+    def show_progress(count: int) -> None:
+        nonlocal dots_count
+        due_count = count * _DOTS_COUNT // runs_count
+        click.echo("." * (due_count - dots_count), nl=False)
+        dots_count = due_count
+
+    show_progress(result.runs_count)
     try:
-        result = search(file, stage.level, runs_count, seed, show_progress)
+        search(file, stage.level, runs_count, seed, show_progress, result)
     except CodeError:
         say("... failed.")
         raise
     say(f" passed {runs_count:,} runs." if result.steps is None else f"... failed in run {result.runs_count:,}.")
-    return result
 
 
 def _explain(file: StudentFile, path: str, stage_number: int, result: Result, html: str | None) -> None:
     """Narrate a counterexample, and say how to replay it."""
     steps = [" ".join(step) for step in result.steps or ()]
-    with silenced():
-        runner = LabRunner(file)
-    screen = Screen(runner, sys.stdout.isatty(), is_paged=False)
     introduction = f"This counterexample has {len(steps)} {'step' if len(steps) == 1 else 'steps'}."
-    screen.say("", introduction, "")
+    with silenced(), suppress(WrongStep):
+        runner = LabRunner(file, is_folded=True)
+        # Play the steps once without output, so that the report can begin with their outcome.
+        rehearsal = LabRunner(file)
+        for step in steps:
+            rehearsal.play(step)
+    summary = rehearsal.summary() if rehearsal.failure else []
+    screen = Screen(runner, sys.stdout.isatty(), is_paged=False)
+    screen.say("", introduction, *summary, "")
     try:
         for number, step in enumerate(steps, 1):
             screen.say(f"# Step {number}", f"> {step}")
-            with without_breakpoints():
-                screen.play(step)
+            screen.play(step)
     except WrongStep:
         pass  # The nodes have taken another course than in the search.
     if runner.failure is None:
@@ -147,9 +182,10 @@ def _explain(file: StudentFile, path: str, stage_number: int, result: Result, ht
     recording = Recording(f"Stage {stage_number}: {STAGES[stage_number - 1].title}", None, "", file.name)
     # The last step of the page has the advice as its caption.
     advice = " ".join(line for line in runner.conclusion() if line.startswith(("Look first", "Reread")))
-    lines = [f"# {introduction}", *steps[:-1], f"# {advice}", steps[-1]]
+    lines = [" ".join(["#", introduction, *summary[1:]]), *steps[:-1], f"# {advice}", steps[-1]]
     with silenced():
-        record_into(recording, enumerate(lines), lambda: LabRunner(file), is_typed=True)
+        record_into(recording, enumerate(lines), lambda: LabRunner(file, is_folded=True), is_typed=True)
+    recording.open_with_harm([line for line in runner.conclusion()[1:] if not line.startswith("Look first")])
     write_page(html, recording)
     say(f"Wrote {click.format_filename(html)}. Open it in a browser, and use the arrow keys.")
 

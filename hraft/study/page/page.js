@@ -12,6 +12,8 @@ const SMALLEST_SCALE = 0.8;
 const NARROWEST_DIAGRAM = 300;
 // The width of one unit of time, in which a message can arrive.
 const WIDEST_UNIT = 150, USUAL_UNIT = 84, NARROWEST_UNIT = 44;
+// The units of time that the diagram shows before the first warning of a long step.
+const TIME_BEFORE_WARNING = 3;
 // Each term has a colour and a pattern, which repeat after eight terms.
 const TERMS = [
   ["#e4e4e4", ""],
@@ -82,6 +84,9 @@ function drawLegend() {
     return symbol;
   };
   for (const fate of ["delivered", "waiting", "lost"]) drawArrow(addItem(50, fate), [0, 13], [40, 13], fate);
+  if (play.scenes.some((scene) => scene.messages.some((message) => message.is_minor))) {
+    drawArrow(addItem(50, "minor"), [0, 13], [40, 13], "delivered").classList.add("minor");
+  }
   drawZigzag(addItem(44, "partition"), 0, 42, 13);
   add(legend, "span", {}, "Numbers in bars and logs are terms.");
   for (const [style, words] of [["entry committed", "known as committed"], ["entry", "not known"]]) {
@@ -109,16 +114,19 @@ function tableOf(frame, scene, width) {
   return { ...table, isBelow: true, rowHeight, height: HEADING_HEIGHT + rowHeight * frame.nodes.length };
 }
 
-// Returns the layout of the diagram. The diagram scrolls, so that it always ends with the present step.
+// Returns the layout of the diagram. The diagram scrolls, so that it ends with the present step.
+// If that would hide the first warning of the step, the diagram begins just before that warning instead.
 function layoutOf(frame, left, right, height) {
   const unitForPlay = Math.min(WIDEST_UNIT, (right - left) / (frame.end + 0.9));
   const unitForStep = Math.min(USUAL_UNIT, (right - left) / (frame.end - frame.start + 2));
   const unit = Math.max(NARROWEST_UNIT, unitForPlay, unitForStep);
-  const earliest = Math.max(0, frame.end + 0.9 - (right - left) / unit);
+  const earliestForEnd = Math.max(0, frame.end + 0.9 - (right - left) / unit);
+  const isCut = frame.first_warning !== null && frame.first_warning.time - 1 < earliestForEnd && earliestForEnd > 0;
+  const earliest = isCut ? Math.max(0, frame.first_warning.time - TIME_BEFORE_WARNING) : earliestForEnd;
   const rowHeight = (height - HEADING_HEIGHT) / frame.nodes.length;
   const rows = new Map(frame.nodes.map((node, row) => [node.name, HEADING_HEIGHT + (row + 0.5) * rowHeight]));
   return {
-    left, right, earliest, rowHeight, height,
+    left, right, earliest, isCut, rowHeight, height,
     barHeight: Math.min(26, rowHeight * 0.55),
     x: (time) => left + (time - earliest) * unit,
     y: (name) => rows.get(name),
@@ -166,8 +174,11 @@ function drawMessages(diagram, scene, layout) {
     const to = [layout.x(endTime), layout.y(message.to) - direction * (layout.barHeight / 2 + gap)];
     if (hasEnded && message.barrier) to[1] = layout.y(message.barrier) + layout.rowHeight / 2;
     const isPast = (hasEnded ? message.end_frame : message.sent_frame) < position;
-    add(drawArrow(diagram, from, to, fate, isPast), "title", {}, `${message.sender}->${message.to} ${message.text}`);
-    if (!isPast) labels.push({ message, from, to });
+    const isMinor = hasEnded && message.is_minor;
+    const arrow = drawArrow(diagram, from, to, fate, isPast);
+    arrow.classList.toggle("minor", isMinor);
+    add(arrow, "title", {}, `${message.sender}->${message.to} ${message.text}`);
+    if (!isPast && !isMinor) labels.push({ message, from, to });
   }
   drawLabels(diagram, labels, layout);
 }
@@ -265,7 +276,12 @@ function drawPicture(frame) {
   const [bars, arrows, captions] = [1, 2, 3].map(() => add(diagram, "g", {}));
   drawLanes(bars, captions, frame, scene, layout);
   drawMessages(arrows, scene, layout);
-  write(picture, layout.left, 13, "time →", "small");
+  if (frame.first_warning) {
+    const { node, time } = frame.first_warning;
+    const ring = add(arrows, "circle", { class: "warning", cx: layout.x(time), cy: layout.y(node), r: layout.barHeight * 0.8 });
+    add(ring, "title", {}, "the first warning of this step");
+  }
+  write(picture, layout.left, 13, layout.isCut ? "time → (only the part at the warning)" : "time →", "small");
   for (const { name } of frame.nodes) write(picture, 0, layout.y(name), name, "large strong");
   drawTable(picture, frame, table, layout);
 }
@@ -277,15 +293,17 @@ function drawWords(frame) {
   sentence.className = "";
   if (sentence.scrollHeight > sentence.clientHeight + 2) sentence.className = "long";
   byId("harm").hidden = !frame.harm;
+  // A counterexample opens with its harm, above everything that leads to it.
+  document.body.classList.toggle("opening", position === 0);
   if (frame.harm) addText(byId("harm"), `Harm: ${frame.harm}`);
   for (const note of frame.notes) addLine(byId("notes"), note);
   byId("step").textContent = frame.step && `> ${frame.step}`;
   if (position === 0 && play.without) add(told, "p", { class: "new" }, `Without the rule ${play.without}, ${play.absence}.`);
-  if (position === 0) add(told, "p", {}, "The buttons and the arrow keys go forward and back. The shaded strip is the present step.");
   // Only a few lines are in view, so warnings come first.
   const isWarning = (line) => line.startsWith("Warning: ");
   for (const line of frame.told.filter(isWarning)) addLine(told, line, "new");
   for (const line of frame.told) if (!isWarning(line)) addLine(told, line);
+  if (position === 0) add(told, "p", {}, "The buttons and the arrow keys go forward and back. The shaded strip is the present step.");
   told.scrollTop = 0;
   byId("step").className = told.scrollHeight > told.clientHeight + 4 ? "more" : "";
   const firstNew = frame.answers.length - frame.new_answers_count;
