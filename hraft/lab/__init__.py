@@ -4,6 +4,7 @@ The names in `__all__` are public. The modules are private:
 
 node, messages      what the student's code imports
 starter, solution   the two files that `hraft lab new` writes
+server              runs the student's Raft as a real node; `hraft lab new --server` writes a copy
 student_file        loads the student's code, stops its endless loops, and reports its exceptions
 state               the state of a node, and the checks of its types
 cluster             the student's nodes with their disks, timers and messages

@@ -11,6 +11,7 @@ from importlib.resources import files
 import click
 
 from hraft.cli.learning.files import check_page_path, fail, load_student_file, write_page
+from hraft.cli.learning.lab_run import run
 from hraft.cli.learning.terminal import Screen, say
 from hraft.lab.diagnosis import Deviation
 from hraft.lab.failures import CodeError
@@ -41,18 +42,26 @@ def lab() -> None:
     Example:
       hraft lab new raft.py
       hraft lab check raft.py
+      hraft lab run raft.py n1
     """
+
+
+lab.add_command(run)
 
 
 @lab.command()
 @click.argument("file")
 @click.option("--solved", is_flag=True, help="Write a complete Raft implementation instead of empty methods.")
-def new(file: str, solved: bool) -> None:
+@click.option("--server", is_flag=True, help="Write a copy of the server of `hraft lab run` instead, to read and to change.")
+def new(file: str, solved: bool, server: bool) -> None:
     """Write a starter file for your own Raft.
 
     The file contains a class whose empty methods follow Figure 2 of the Raft paper. An existing FILE is never overwritten.
     """
-    source = (files("hraft.lab") / ("solution.py" if solved else "starter.py")).read_bytes()
+    if solved and server:
+        raise click.UsageError("--solved and --server write different files; run the command once for each")
+    template = "solution.py" if solved else "starter.py"
+    source = (files("hraft.lab") / ("server.py" if server else template)).read_bytes()
     try:
         with open(file, "xb") as output:
             output.write(source)
@@ -60,6 +69,9 @@ def new(file: str, solved: bool) -> None:
         raise click.UsageError(f"{file!r} exists already, and is left as it is; choose another name") from error
     except OSError as error:
         raise click.UsageError(f"cannot write {file!r}: {error.strerror}; choose another path") from error
+    if server:
+        say(f"Wrote {click.format_filename(file)}. Run it with your Raft: `python {_quoted(file)} raft.py n1`.")
+        return
     task = "Read it" if solved else "Fill in its methods"
     say(f"Wrote {click.format_filename(file)}. {task}, and run `hraft lab check {_quoted(file)}`.")
 
