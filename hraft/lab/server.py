@@ -15,11 +15,12 @@ import argparse
 import json
 import os
 import runpy
+import signal
 import sqlite3
 import sys
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 from random import Random
@@ -30,6 +31,7 @@ from klein import Klein
 from twisted.internet import defer, error, protocol, task
 from twisted.internet import reactor as default_reactor
 from twisted.protocols import amp
+from twisted.web.pages import errorPage
 from twisted.web.server import Request, Site
 
 from hraft import lab
@@ -40,7 +42,8 @@ HOST = "127.0.0.1"
 HEARTBEAT_INTERVAL_SECONDS = 0.1
 ELECTION_TIMEOUT_SECONDS = (1, 2)
 WRITE_TIMEOUT_SECONDS = 5
-# An AMP value holds at most 65,535 bytes. These two limits keep a message below that size, even if escaping doubles each write.
+# An AMP value holds at most 65,535 bytes. A write is encoded as JSON again in a message, which can double the write's size.
+# So these two limits keep a message at about 25 * 2,000 bytes.
 WRITE_BYTES = 1000
 ENTRIES_PER_MESSAGE = 25
 
@@ -83,6 +86,12 @@ class Disk:
         self.log = [lab.Entry(0, None)]
         self.file = (directory / f"{name}.jsonl").open("ab+")
         self.load()
+        # A new file survives a power failure only after its directory has been synced.
+        for path in (directory, directory.parent):
+            with suppress(PermissionError):  # Windows cannot open a directory.
+                descriptor = os.open(path, os.O_RDONLY)
+                os.fsync(descriptor)
+                os.close(descriptor)
 
     def load(self) -> None:
         """Read the file. Drop a last line that a crash has cut short: its save never returned, so no node relies on it."""
@@ -143,21 +152,30 @@ class Server(amp.CommandLocator):
         self.peers = {peer_name: Peer() for peer_name in peer_names}
         self.keys: dict[str, str | None] = {}  # A deleted key has the value None.
         self.applied_index = 0
-        self.leader_by_term: dict[int, str] = {}
+        self.leader_by_term: dict[int, str] = {}  # Lets a follower tell a client which node is the leader.
         #: For the id of each unfinished write, a Deferred that fires when the write has been applied.
         self.waiting: dict[str, defer.Deferred[None]] = {}
         self.election_timer: Any = None
 
     def start(self, raft_class: type[lab.Node]) -> None:
         """Create the Raft with the state from the disk, and start the timers."""
-        # The Raft inherits three methods from `lab.Node`. This subclass replaces them with the methods of the server.
-        methods = {"send": self.send, "persist": self.persist, "reset_election_timer": self.reset_election_timer}
-        real_node = type("RealNode", (lab.Node,), methods)
-        self.raft: Any = object.__new__(type("Raft", (raft_class, real_node), {}))
-        self.restore()  # The Raft's own `__init__` may read the state.
+
+        class RealNode(lab.Node):
+            """Replaces the three methods that a Raft inherits from `lab.Node` with the methods of this server."""
+
+            send: Any = self.send
+            persist: Any = self.persist
+            reset_election_timer: Any = self.reset_election_timer
+
+        class RealRaft(raft_class, RealNode):  # type: ignore[valid-type, misc]
+            """Python looks for a method in the Raft's class first, and then in `RealNode`."""
+
+        # A Raft may have an `__init__` that reads or overwrites the state. So the state is set both before and after that call.
+        self.raft: Any = object.__new__(RealRaft)
+        self.restore()
         with exit_on_exception(self.file):
-            self.raft.__init__()
-        self.restore()  # `__init__` must not replace the saved state.
+            self.raft.__init__()  # type: ignore[misc]
+        self.restore()
         self.reset_election_timer()
         self.call(self.raft.on_start)
         task.LoopingCall(self.on_heartbeat_timer).start(HEARTBEAT_INTERVAL_SECONDS)
@@ -181,7 +199,7 @@ class Server(amp.CommandLocator):
             if raft.voted_for is not None and (raft.voted_for, raft.current_term) != (old_vote, old_term):
                 print(f"{self.name} votes for {raft.voted_for}")
             if old_role == "leader" and raft.role != "leader":
-                self.reset_election_timer()
+                self.reset_election_timer()  # A deposed leader gives the new leader a full timeout to send a heartbeat.
             if old_role != "leader" and raft.role == "leader":
                 # A leader commits the entries of earlier terms only together with an entry of its own term (Section 5.4.2).
                 # Without this empty change, the keys would be missing after a restart of all nodes, until the next write.
@@ -258,9 +276,8 @@ class Server(amp.CommandLocator):
         while self.applied_index < self.raft.commit_index:
             self.applied_index += 1
             entry = self.raft.log[self.applied_index]
-            change: dict[str, Any] = {"id": None, "keys": {}}  # A Raft may append no-op entries, which have no command.
-            if entry.command is not None:
-                change = json.loads(entry.command)
+            # A Raft may append no-op entries, which have no command.
+            change: Any = {"id": None, "keys": {}} if entry.command is None else json.loads(entry.command)
             self.keys.update(change["keys"])
             summary = json.dumps(change["keys"]) if change["keys"] else "noop"
             print(f"{self.name} commits {self.applied_index}.{entry.term}:{summary}")
@@ -306,6 +323,17 @@ def respond(request: Request, status: int, text: str) -> str:
     return text
 
 
+class Utf8Site(Site):
+    """An HTTP server that refuses a URL that is not UTF-8. Klein would print a traceback for such a URL."""
+
+    def getResourceFor(self, request: Any) -> Any:
+        try:
+            b"/".join(request.postpath).decode()
+        except UnicodeDecodeError:
+            return errorPage(400, "Bad Request", "The URL must be UTF-8.")
+        return super().getResourceFor(request)  # type: ignore[no-untyped-call]
+
+
 @contextmanager
 def exit_on_exception(file: str) -> Iterator[None]:
     """End the process if the block raises an exception, and show the lines of the Raft's file that have led to it."""
@@ -314,7 +342,7 @@ def exit_on_exception(file: str) -> Iterator[None]:
     except (Exception, SystemExit) as exception:
         frames = traceback.extract_tb(exception.__traceback__)
         raft_frames = [frame for frame in frames if frame.filename == file]
-        if not raft_frames and not isinstance(exception, SyntaxError):
+        if not raft_frames and not isinstance(exception, SyntaxError):  # The text of a SyntaxError already shows its line.
             raft_frames = frames[-1:]  # The exception comes from the server itself.
         lines = traceback.format_list(raft_frames[-5:]) + traceback.format_exception_only(exception)
         print("Error: an exception has ended the node.\n" + "".join(lines), end="", file=sys.stderr, flush=True)
@@ -329,7 +357,7 @@ def serve(file: str, name: str, nodes_count: int, port: int, directory: str) -> 
     numbers = {f"n{number}": number for number in range(1, nodes_count + 1)}
     if name not in numbers:
         raise StartError(f"NAME must be one of {', '.join(numbers)}, and not {name!r}; --nodes sets the number of nodes")
-    if not 0 <= port <= 65516:
+    if not 0 <= port <= 65516:  # The AMP port of n9 is PORT + 19, and the highest port is 65535.
         raise StartError(f"--port must be from 0 to 65516, and not {port}")
     if not os.path.isfile(file):
         raise StartError(f"there is no file {file!r}; `hraft lab new --solved FILE` writes a complete Raft")
@@ -346,13 +374,15 @@ def serve(file: str, name: str, nodes_count: int, port: int, directory: str) -> 
     server = Server(file, name, [other for other in numbers if other != name], disk)
     http_port, amp_port = port + numbers[name], port + 10 + numbers[name]
     try:
-        reactor.listenTCP(http_port, Site(Api(server).app.resource()), interface=HOST)
+        reactor.listenTCP(http_port, Utf8Site(Api(server).app.resource()), interface=HOST)  # type: ignore[no-untyped-call]
         reactor.listenTCP(amp_port, protocol.Factory.forProtocol(lambda: amp.AMP(locator=server)), interface=HOST)
     except error.CannotListenError as problem:
         raise StartError(f"cannot listen on port {problem.port}: {problem.socketError}; give all nodes another --port") from None
     for peer_name, peer in server.peers.items():
         reactor.connectTCP(HOST, port + 10 + numbers[peer_name], peer)
     print(f"{name} serves http://localhost:{http_port}, and is a follower in term {disk.term}")
+    # Twisted's own handler of Ctrl-C would wait for ever if the Raft is in an endless loop.
+    signal.signal(signal.SIGINT, lambda number, frame: os._exit(0))
     server.start(raft_class)
     reactor.run()
 

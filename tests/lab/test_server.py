@@ -2,6 +2,7 @@
 
 import ast
 import json
+import os
 import sys
 from io import BytesIO
 from pathlib import Path
@@ -91,6 +92,19 @@ def test_a_cut_line_is_dropped_and_does_not_damage_the_next_line(start, director
     assert (1, "n1", LOG[:2]) == (disk.term, disk.voted_for, disk.log)
     disk.save(3, None, LOG)
     assert LOG == start().log
+
+
+def test_the_names_of_a_new_file_and_of_its_directory_are_synced(start, directory, monkeypatch):
+    synced = set()
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.add(os.fstat(descriptor).st_ino))
+    start()
+    assert {directory.stat().st_ino, directory.parent.stat().st_ino} <= synced
+
+
+def test_a_url_that_is_not_utf_8_is_refused_before_klein_sees_it():
+    request = Mock(prepath=[], postpath=[b"key", b"\xff"])
+    server.Utf8Site(Mock()).getResourceFor(request).render(request)
+    request.setResponseCode.assert_called_once_with(400)
 
 
 def test_a_second_process_is_refused_before_it_touches_the_file(start, directory):
