@@ -60,7 +60,7 @@ class BlockingLock(Wrapper[Lock], LockHandle):
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
         """Decorate a plain function, so that each call holds the lock, through a BlockingLock object of its own."""
         check_function(function, is_async=False)
-        create = partial(Lock, self._wrapped._create)
+        create = partial(Lock._from_factory, self._wrapped._create)
 
         @wraps(function)
         def run_locked(*arguments: P.args, **options: P.kwargs) -> T:
@@ -103,7 +103,7 @@ class BlockingJobRun(Wrapper[JobRun], JobHandle):
         """Decorate a plain function, so that it runs once per period. A call that is skipped returns None."""
         self._job.check_decorator()
         check_function(function, is_async=False)
-        create = partial(JobRun, self._wrapped._create)
+        create = partial(JobRun._from_factory, self._wrapped._create)
 
         @wraps(function)
         def run_once(*arguments: P.args, **options: P.kwargs) -> T | None:

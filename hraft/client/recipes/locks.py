@@ -70,9 +70,14 @@ class Lock(LockHandle):
 
     _lease: tuple[LeaseKeeper, Lease] | None = None
 
-    def __init__(self, create: Callable[[], Contender]) -> None:
-        super().__init__(create())
-        self._create = create
+    #: Creates a Contender with the same arguments as this object's, for each call of a decorated function.
+    _create: Callable[[], Contender]
+
+    @staticmethod
+    def _from_factory(create: Callable[[], Contender]) -> Lock:
+        lock = Lock(create())
+        lock._create = create
+        return lock
 
     def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         """Decorate an `async def` function, so that each call holds the lock, through a Lock object of its own."""
@@ -80,7 +85,7 @@ class Lock(LockHandle):
 
         @wraps(function)
         async def run_locked(*arguments: P.args, **options: P.kwargs) -> T:
-            async with Lock(self._create):
+            async with Lock(self._create()):
                 return check_awaited_result(await function(*arguments, **options))
 
         return run_locked

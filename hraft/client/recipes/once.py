@@ -203,9 +203,14 @@ class JobRun(JobHandle):
     With `every`, this object is also a decorator for `async def` functions. See `AsyncioClient.once`.
     """
 
-    def __init__(self, create: Callable[[], Job]) -> None:
-        super().__init__(create())
-        self._create = create
+    #: Creates a Job with the same arguments as this object's, for each call of a decorated function.
+    _create: Callable[[], Job]
+
+    @staticmethod
+    def _from_factory(create: Callable[[], Job]) -> JobRun:
+        run = JobRun(create())
+        run._create = create
+        return run
 
     def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T | None]]:
         """Decorate an `async def` function, so that it runs once per period. A call that is skipped returns None."""
@@ -214,7 +219,7 @@ class JobRun(JobHandle):
 
         @wraps(function)
         async def run_once(*arguments: P.args, **options: P.kwargs) -> T | None:
-            async with JobRun(self._create) as is_mine:
+            async with JobRun(self._create()) as is_mine:
                 return check_awaited_result(await function(*arguments, **options)) if is_mine else None
 
         return run_once
