@@ -129,5 +129,5 @@ def test_a_refusal_names_the_line(message):
 
 def test_without_the_library(monkeypatch):
     monkeypatch.setitem(sys.modules, "yaml", None)
-    with pytest.raises(ValueError, match="pip install"):
+    with pytest.raises(ValueError, match="the extra `yaml`"):
         read("a: 1")
