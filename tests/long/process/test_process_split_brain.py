@@ -192,6 +192,9 @@ def test_the_operator_is_warned_before_a_restart_during_a_pause_and_told_afterwa
         assert warning in alarm["advice"]
         node.wait_for_log(warning)
     wait_until(lambda: f"STATUS=split brain, serving no clients: {warning}" in systemd.recv(4096).decode(), "systemd warns")
+    # Each node has its own address for n0. A node can pause on another member's report before its own poll has reached n0.
+    for node in (n1, n2):
+        node.wait_for_log(f"{node.join[0].http_address} in --join belongs to")
 
     n0.terminate()
     assert ["old again"] * 2 == [get(node, "price") for node in (n1, n2)]
