@@ -389,11 +389,17 @@ class ClusterTests(TestCase):
 
     @pytest.mark.scenario("E18")
     def test_e18_a_split_vote_ends_with_a_leader(self) -> None:
-        """Two that stand at once split the vote; with new timeouts one of them wins."""
-        drawn = iter((11, 11, 30, *([11, 17, 13, 20, 15, 12] * 20)))
-        cluster = Cluster(voters("n1", "n2", "n3", "n4"), choose=lambda low, high: next(drawn))
+        """With equal timeouts, the two nodes would split the vote again in each term."""
+        cluster = Cluster(voters("n1", "n2", "n3"))
+        cluster.crash("n3")
+        for name in ("n1", "n2"):
+            cluster[name].state.randomized_election_timeout_ticks = 11
+        cluster.pass_time(11)
+        self.assertEqual([HardState(2, "n1"), HardState(2, "n2")], [cluster[name].state.hard_state for name in ("n1", "n2")])
+        self.assertEqual({}, cluster.leaders)
+
         cluster.pass_time(80)
-        self.assertEqual({cluster.leader()}, {cluster[name].leader_id for name in cluster.servers})
+        self.assertEqual({Role.LEADER, Role.FOLLOWER}, {cluster[name].role for name in ("n1", "n2")})
 
     @pytest.mark.scenario("E16", "N1")
     def test_e16_leader_without_quorum_steps_down(self) -> None:
