@@ -380,6 +380,7 @@ def serve(file: str, name: str, nodes_count: int, port: int, directory: str) -> 
         raise StartError(f"cannot listen on port {problem.port}: {problem.socketError}; give all nodes another --port") from None
     for peer_name, peer in server.peers.items():
         reactor.connectTCP(HOST, port + 10 + numbers[peer_name], peer)
+    print(f"{name} keeps its data in {os.path.abspath(directory)}")
     print(f"{name} serves http://localhost:{http_port}, and is a follower in term {disk.term}")
     # Twisted's own handler of Ctrl-C would wait for ever if the Raft is in an endless loop.
     signal.signal(signal.SIGINT, lambda number, frame: os._exit(0))
