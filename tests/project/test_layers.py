@@ -28,11 +28,11 @@ BASE = (
 )
 #: The layers of docs/architecture.md from the bottom up: a package or module, and the packages and modules that it may import.
 MAY_IMPORT: dict[str, tuple[str, ...]] = {
+    "errors": (),
+    "limits": (),
     "extras": (),
     "__init__": ("extras",),
     "old_names": (),
-    "errors": (),
-    "limits": (),
     "feature_level": (),
     "durations": (),
     "member_names": (),
@@ -42,17 +42,17 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "metrics": (),
     "time_budget": (),
     "cooperative_scheduler": ("time_budget",),
-    "raft": BASE,
-    "study": (*BASE, "raft"),
-    "lab": ("study",),
-    "kv": (*BASE, "cooperative_scheduler"),
     "net": (*BASE, "time_budget"),
+    "raft": BASE,
+    "kv": (*BASE, "cooperative_scheduler"),
     "storage": (*BASE, "metrics", "raft"),
     "peers": (*BASE, "metrics", "raft", "net"),
-    "auth": (*BASE, "kv", "net"),
-    "client": (*BASE, "net"),
-    "http": (*BASE, "time_budget", "cooperative_scheduler", "net"),
     "node": (*BASE, "metrics", "time_budget", "cooperative_scheduler", "raft", "storage", "peers.interface"),
+    "client": (*BASE, "net"),
+    # Only the public names, so that each adapter is also an example for one outside of hraft. `extras` only explains imports.
+    "contrib": ("__init__", "extras"),
+    "auth": (*BASE, "kv", "net"),
+    "http": (*BASE, "time_budget", "cooperative_scheduler", "net"),
     "web": (
         *BASE,
         "__init__",
@@ -89,8 +89,8 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
         "extras",
         "operating_system",
     ),
-    "cli": (*BASE, "__init__", "raft", "kv", "net", "storage", "auth", "client", "server.node_process", "study", "lab"),
-    "__main__": ("cli", "extras", "serve"),
+    "study": (*BASE, "raft"),
+    "lab": ("study",),
     "simulation": (
         *BASE,
         "time_budget",
@@ -106,9 +106,9 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
         "web",
         "server.lease_expiry",
     ),
-    # Only the public names, so that each adapter is also an example for one outside of hraft. `extras` only explains imports.
-    "contrib": ("__init__", "extras"),
     "testing": ("client.isolation", "extras", "old_names", "simulation", "server.node_process"),
+    "cli": (*BASE, "__init__", "raft", "kv", "net", "storage", "auth", "client", "server.node_process", "study", "lab"),
+    "__main__": ("cli", "extras", "serve"),
 }
 #: The parts of the largest layers, from the bottom up. Those in one row do not import each other.
 PARTS = {
@@ -284,11 +284,32 @@ def test_the_table_has_no_cycles() -> None:
     assert sorted({module.split(".")[0] for module in MODULES}) == sorted(MAY_IMPORT)
 
 
+def _rows_of_tables(section):
+    """Return the cells of each table in a section of docs/architecture.md, without the heads of the tables."""
+    page = (ROOT / "docs" / "architecture.md").read_text("utf-8")
+    tables = re.findall(r"(?m)(?:^\|.*\n)+", page.split(f"# {section}\n")[1].split("\n## ")[0])
+    return [[line.split("|")[1:-1] for line in table.splitlines()[2:]] for table in tables]
+
+
+def _layers_in(cell):
+    return [name.strip("/").removesuffix(".py") for name in re.findall(r"`(.+?)`", cell)]
+
+
 def test_the_architecture_page_shows_the_layers() -> None:
     """docs/architecture.md is read first: it lists every layer, in the order of the table."""
-    page = (ROOT / "docs" / "architecture.md").read_text("utf-8").split("## Layers")[1].split("\n## ")[0]
-    shown = [line.split("`")[1].strip("/").removesuffix(".py") for line in page.splitlines() if line.startswith("| `")]
+    of_parts, shared = _rows_of_tables("Layers")
+    shown = [layer for row in (*shared, *of_parts) for layer in _layers_in(row[-2])]
     assert [layer for layer in MAY_IMPORT if not layer.startswith("__")] == shown
+
+
+def test_the_layers_on_the_architecture_page_follow_its_six_parts() -> None:
+    [parts] = _rows_of_tables("Architecture")
+    grouped = []
+    for part, layer, _ in _rows_of_tables("Layers")[0]:
+        if part.strip():
+            grouped.append(set())
+        grouped[-1].update(_layers_in(layer))
+    assert [set(_layers_in(row[1])) for row in parts] == grouped
 
 
 def test_the_http_server_knows_no_route() -> None:
