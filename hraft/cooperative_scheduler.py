@@ -165,13 +165,13 @@ class CooperativeScheduler(TimeBudget):
         began_seconds = self.clock.seconds()
         has_large = bool(self._large)
         self._run_slice(self._short, began_seconds)
-        # Large jobs normally get their own time slice. But if they have only just moved over from the queue of short jobs, they
-        # get only what is left of that queue's slice.
+        # Large jobs get their own time slice, unless all of them have only just moved over from the queue of short jobs. In that
+        # case, they get only what is left of that queue's slice.
         self._run_slice(self._large, self.clock.seconds() if has_large else began_seconds, has_large)
 
     def _run_slice(self, jobs: dict[_Job, None], began_seconds: float, needs_step: bool = True) -> None:
         until_seconds = began_seconds + self.slice_seconds
-        # Jobs that are added to this queue during the loop normally wait for the next event loop iteration.
+        # The number of jobs is fixed before the loop, so that jobs which add further jobs cannot keep the loop running.
         for _ in range(len(jobs)):
             if not jobs or not (needs_step or self.clock.seconds() < until_seconds):
                 break

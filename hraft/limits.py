@@ -108,7 +108,8 @@ WATCH_LEADERLESS_SECONDS = 5.0
 WATCH_SILENCE_SECONDS = 15.0
 #: An etcd watch of a single key may skip ahead over revisions in which its key is unchanged, but over at most this many. A larger
 #: jump in revisions may come from a restore, which can bring back an old value, so the key only appears unchanged. A restore
-#: normally leaves a smaller jump only if two restores are less than ten seconds apart.
+#: derives its revision from the wall clock. So it leaves a smaller jump only if two restores are less than ten seconds apart, or
+#: if the clock was wrong.
 QUIET_REVISIONS_COUNT = 1_000_000
 #: The maximum number of requests in one batch.
 BATCH_REQUESTS_COUNT = 64

@@ -2,7 +2,7 @@
 
 The id of a voter belongs to one data directory and is never reused, because Raft counts votes and acknowledged entries by id. But
 operators, dashboards and commands want a machine to keep its name when its disk is replaced. So the first node with a given name
-uses the name as its id, and a later node with that name normally adds a random number: `node1`, then `node1 (4f9c2a1b)`.
+uses the name as its id, and a node that replaces a voter of that name adds a random number: `node1`, then `node1 (4f9c2a1b)`.
 
 Raft, its log and the connections between nodes use ids. What people see uses names, although some log and error messages show
 ids. A name cannot be mistaken for an id with a number, because `--id` accepts no spaces.

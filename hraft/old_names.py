@@ -1,4 +1,4 @@
-"""Keeps the names of earlier releases working, with a DeprecationWarning that normally gives the current name.
+"""Keeps the names of earlier releases working, with a DeprecationWarning that gives the current name, unless that is private.
 
 `find_spec` provides removed modules, and `find_name` provides the old names in removed and current modules. Current classes use
 `OldName`, `old_arguments` and `lost` to provide their old attributes, arguments and methods.

@@ -45,8 +45,8 @@ class TimeBudget:
     """A time budget for one kind of work in each turn (event loop iteration).
 
     Twisted serves every ready connection in one turn, so without a budget, many connections could make a turn arbitrarily long.
-    Callers report the time that they have used with `spend`. While `is_over` is true, they postpone further work, normally with
-    `later`. The budget is reset in the next turn once more than half of it is used, or if postponed work is waiting.
+    Callers report the time that they have used with `spend`. While `is_over` is true, they postpone further work, for example
+    with `later`. The budget is reset in the next turn once more than half of it is used, or if postponed work is waiting.
     """
 
     def __init__(self, clock: IReactorTime, limit_seconds: float) -> None:

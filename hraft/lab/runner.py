@@ -222,7 +222,7 @@ class LabRunner(StepRunner[LabCluster]):
             self.told.append(f"  {node} leaves its client without an answer: {client[2]} may or may not be written")
 
     def restart(self, node: str) -> None:
-        """Start a node from its disk, after a crash."""
+        """Start a node from its disk. A running node crashes first."""
         self.crash(node)
         self.cluster.restart(node)
 

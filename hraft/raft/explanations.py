@@ -10,7 +10,7 @@ from hraft.raft.types import Entry, PreVote, RequestVote
 
 
 def explain_vote(state: RaftState, candidate: str, request: PreVote | RequestVote, is_granted: bool = False) -> None:
-    """Store in `state.decision` why this node granted or refused a vote. A resent request normally produces the same text."""
+    """Store in `state.decision` why this node granted or refused a vote."""
     kind = "pre-vote" if isinstance(request, PreVote) else "vote"
     if is_granted:
         state.decision = f"granted {candidate} its {kind} for term {request.term}: the log of {candidate} is up to date"

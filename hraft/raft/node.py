@@ -251,8 +251,8 @@ class RaftNode:
     def snapshot_progressed(self, peer: str, snapshot_index: int) -> None:
         """Record on the leader that the transfer of a snapshot to `peer` is making progress.
 
-        Call this at least once per election timeout, or the transfer counts as failed. During the transfer, the leader normally
-        keeps the log entries after `snapshot_index` (see `first_index_needed`).
+        Call this at least once per election timeout, or the transfer counts as failed. During the transfer, the leader keeps
+        the log entries after `snapshot_index`, unless they exceed the limits of `first_index_needed`.
         """
         if self.state.leadership is not None and peer in self.state.leadership.progress:
             self.state.leadership.progress[peer].snapshot_progressed(snapshot_index)

@@ -307,7 +307,7 @@ class PreVoteResponse(msgspec.Struct, frozen=True):
 class RequestVote(msgspec.Struct, frozen=True):
     """Asks for a vote (Section 3.4).
 
-    A node normally ignores this request if it has recently had contact with a leader (Section 4.2.3). `leadership_transfer`
+    A node ignores this request if it has recently had contact with a leader (Section 4.2.3). `leadership_transfer`
     overrides that rule, because the leader itself has requested the election (Section 3.10).
     """
 

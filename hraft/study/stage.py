@@ -108,7 +108,7 @@ class Stage(StepRunner[Cluster]):
         self.clients.disconnect(node)
 
     def restart(self, node: str) -> None:
-        """Start a node from its disk, after a crash."""
+        """Start a node from its disk. A running node crashes first."""
         self.crash(node)
         self._run_and_save(node, lambda: self.cluster.restart(node))
         vote = self.cluster.servers[node].disk.hard_state.voted_for
