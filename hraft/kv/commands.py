@@ -497,7 +497,9 @@ _LEVELS: Final[dict[type, int]] = {SetUser: 1, RemoveUser: 1, RenewLease: 2, Adv
 
 
 class Once(msgspec.Struct, frozen=True):
-    """Apply `command` at most once. A retry with the same `client` and `serial` normally gets the stored result instead.
+    """Apply `command` at most once. A retry with the same `client` and `serial` gets the stored result instead.
+
+    The retry is rejected if the session or the result has expired, or if the retry contains a different command.
 
     `client` is the session id, and `serial` is the number of the write within the session.
 

@@ -4,8 +4,12 @@ The store has no clock. Its time is the value in the last `AdvanceTime` command,
 `hraft.server.key_expiry`). So the store's time is the same on all nodes and after a restart. While there are no deadlines, the
 time is 0.
 
-A put command contains no timestamp. The deadline of its key is therefore 0 until a following `AdvanceTime`, normally the next
-one, starts the countdown. The TTL counts from the time in that command. This way, a key never expires too early.
+While any key has a TTL, the leader writes an `AdvanceTime` at least every 2 s, and at most ten times a second. Each such key has
+its own lease, which ends when it has no keys left. Renewing such a lease costs one write.
+
+A put command contains no timestamp. The deadline of its key is therefore 0 until the next `AdvanceTime` starts the countdown. One
+`AdvanceTime` starts only a limited number of countdowns, so after many puts, a key may wait for a later one. The TTL counts from
+the time in that command. This way, a key never expires too early.
 """
 
 from __future__ import annotations

@@ -78,7 +78,7 @@ class Leases:
         #: Maps each key that refers to a nonexistent lease to that lease id. Only earlier releases, and clusters at feature level
         #: 1, leave such keys behind.
         self.orphans: dict[bytes, int] = {}
-        #: A lease id normally equals the index of the log entry that created the lease, but ids run ahead when one entry creates
+        #: A lease id equals the index of the log entry that created the lease, except that ids run ahead when one entry creates
         #: several leases. This is the most recent lease id if that id has run ahead, and otherwise 0.
         self.ahead_id = 0
         #: How many times a lease was created, ended or renewed through `renew` since this object was created.

@@ -5,7 +5,9 @@ later entry when this request arrives, because later entries follow the request 
 its state right after it has applied the requested entry.
 
 A member is skipped if it has nevertheless applied later entries, or if it does not respond. Members that run different hraft
-releases are not compared with each other.
+releases are not compared with each other. A state machine that lacks `canonical_lines` is not compared at all.
+
+The leader compares the states every ten minutes. After an election, and while the states differ, it compares them every minute.
 """
 
 from __future__ import annotations

@@ -43,8 +43,8 @@ class Loop:
     def start(self) -> None:
         """Start the periodic ticks.
 
-        Ticks that are missed while the process is paused, for example by garbage collection, are skipped. So after a pause, the
-        node normally reads its waiting messages before its election timeout expires.
+        Ticks that are missed while the process is paused, for example by garbage collection, are skipped. So a pause counts as
+        one tick, and the node reads its waiting messages before its election timeout expires, unless only that tick was left.
         """
         self._ticking.start(self._tick_seconds, now=False)
         self.wake()

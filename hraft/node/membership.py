@@ -1,7 +1,8 @@
 """The leader's handling of membership requests: joining, promoting and removing nodes, and transferring leadership.
 
 `hraft.raft.membership` decides which changes are safe. This module decides what to wait for, and for how long. Requests are safe
-to repeat: a request for a change that is already done normally succeeds at once.
+to retry: a request for a change that is already committed succeeds at once. The exception is a replacement: once the new node has
+joined under the member's name, a retry refers to that new node.
 """
 
 from __future__ import annotations
@@ -430,8 +431,8 @@ class MembershipChanges:
         """Try to transfer leadership to another voter, because this leader is about to be removed.
 
         Raises ChangeRefused if the removal is not allowed. Raises NotLeader if the transfer succeeds, so that the request is
-        retried on the new leader. Returns normally if the transfer fails; this leader then removes itself, and steps down once
-        the removal is committed.
+        retried on the new leader. Returns without an exception if the transfer fails; this leader then removes itself, and steps
+        down once the removal is committed.
         """
         node = self._node
         await self._retry(lambda: node.check_removal(node.state.node_id))

@@ -217,9 +217,9 @@ class SnapshotReceiver:
 
         chunk at 0 --> create a file --> append chunks --> complete --> pass an InstallSnapshot to the Raft core
 
-    A chunk at offset 0 from another leader or of another snapshot starts a new transfer. Any other out-of-order chunk is normally
-    answered with the offset that the follower needs next. So a transfer recovers from duplicate or reordered chunks, and from a
-    crash of either side.
+    A chunk at offset 0 from another leader or of another snapshot starts a new transfer. Any other out-of-order chunk is answered
+    with the offset that the follower needs next. So a transfer recovers from duplicate or reordered chunks, and from a crash of
+    either side. A chunk is ignored if its sender is no longer the leader, or while the follower is writing or installing.
     """
 
     def __init__(

@@ -12,6 +12,12 @@ The file is overwritten in place. At startup, the node syncs the log before it u
 The file is synced when the node starts or stops, or finds that a data file is lost. It is also synced when a new segment is
 created, before the first batch in that segment is acknowledged. Routine updates are not synced. They happen together with each
 write of `commit.json`, up to five times a second, and within about a second after any other change of the log.
+
+So the node cannot detect the loss of entries that the file does not cover yet, or that an older copy replaces both the log and
+this file (docs/recovery.md#what-a-node-cannot-notice). The node then starts without these entries, and can help to elect a leader
+that lacks acknowledged writes. A member that has applied such a write stops serving requests, keeps its files, and raises the
+alarm `state_differs`. The alarm can be delayed by up to ten minutes. It is never raised if a snapshot from the leader replaces
+the member's data first.
 """
 
 from __future__ import annotations
@@ -47,7 +53,7 @@ class LogEnd(msgspec.Struct, frozen=True):
 def write_log_end(file_system: FileSystem, directory: str, end: LogEnd, is_durable: bool) -> None:
     """Write `end` to log-end.json, and sync the file if `is_durable` is true.
 
-    The file is normally overwritten in place. If it is missing or has an unexpected size, it is replaced and always synced.
+    The file is overwritten in place. If it is missing or has an unexpected size, it is replaced and always synced.
     """
     data = _encode(end)
     try:

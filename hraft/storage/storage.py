@@ -83,7 +83,7 @@ class Storage:
 
     All methods may block, so call them from worker threads. `save` and `compact` must be called from the same thread.
 
-    A call that raises StorageFull may be retried. It has normally changed nothing, but `save` may already have installed its
+    A call that raises StorageFull may be retried. It has changed nothing, except that `save` may already have installed its
     snapshot. A call that raises StorageFailed must not be retried.
     """
 
@@ -189,8 +189,8 @@ class Storage:
     def note_commit(self, entry_id: EntryId) -> None:
         """Record that the given log entry is committed, so that `recover` returns it. The record may be lost in a crash.
 
-        This method runs several times a second, so it normally skips the full `check_files`. It only checks that the log segment
-        being written has not been moved or replaced.
+        This method runs several times a second, so it calls the full `check_files` only if the log segment being written has been
+        moved or replaced.
         """
         journal = self._opened()
         if not journal.is_at_path():

@@ -1,6 +1,6 @@
 """Plans, which describe the work that a request asks for, and `Executor`, which executes them.
 
-A handler normally does not access the store itself. It only parses the request, and returns one of these values:
+A handler parses the request, and returns one of these values:
 
     handler(request) --> Read(touches, answer)     read the store once it is fresh enough, and return answer(store)
                      --> Write(command, answer)    commit the command, and return answer(result)

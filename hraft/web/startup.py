@@ -106,5 +106,5 @@ class StartupApi:
 def _refusal(error: BaseException, request: Request) -> Response:
     """Return the response to a request that the guard has rejected."""
     problem = error if isinstance(error, Problem) else problem_of(cast(HraftError, error), "", None)
-    # `problem` is normally None only if the client has disconnected, so an empty response is enough.
+    # `problem` is None if the client has disconnected, or after an unexpected exception. An empty response is then enough.
     return Response() if problem is None else problem.response(request.method)

@@ -1,4 +1,8 @@
-"""Reads a backup that a user passes as a file or a stream, possibly compressed with gzip."""
+"""Reads a backup that a user passes as a file or a stream, possibly compressed with gzip.
+
+`hraft export --from-backup` needs no running node, and needs memory only for the keys that have the prefix. If the backup is
+damaged, the command prints no keys.
+"""
 
 from __future__ import annotations
 

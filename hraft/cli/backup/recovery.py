@@ -57,8 +57,8 @@ def continue_at_time(store: KeyValueStore, last_index: int, now_nanoseconds: int
 
     The new cluster must not reuse indexes or revisions. But the old cluster, or another cluster restored from any of its backups,
     may have used higher numbers than `last_index` and `store.revision`. So both numbers jump to the current time, counted in
-    units of `INDEX_NANOSECONDS`. That is high enough, because no cluster writes more than once per unit. The exceptions are
-    listed in docs/recovery.md#limits-of-a-restore.
+    units of `INDEX_NANOSECONDS` (10 µs). That is high enough, because no cluster writes more than once per unit. The exceptions
+    are listed in docs/recovery.md#limits-of-a-restore.
     """
     time = now_nanoseconds // INDEX_NANOSECONDS
     if _is_clock_behind(last_index, now_nanoseconds):
@@ -69,7 +69,8 @@ def continue_at_time(store: KeyValueStore, last_index: int, now_nanoseconds: int
         return last_index + gap_count
     # The revision may have been raised above the clock. In that case, keep it ahead of the clock, by a lead that is rounded up to
     # a multiple of `_LEAD_STEP_COUNT` and does not depend on the current time. The backups of a cluster, and of the clusters
-    # restored from them, then normally get the same lead, so the latest restore has the highest revisions.
+    # restored from them, then get the same lead, so the latest restore has the highest revisions. The exception is a revision
+    # that was raised again, or whose lead is close to such a multiple.
     steps_count = -((_passed_time(last_index) - store.revision) // _LEAD_STEP_COUNT)
     store.continue_as_new_cluster(time + max(0, steps_count) * _LEAD_STEP_COUNT - store.revision)
     return time
@@ -121,6 +122,7 @@ def _copy_application(directory: str, contents: Contents, raft_address: str) -> 
     """Create a new cluster from the data of an application that has its own state machine.
 
     The state in the snapshot and the later commands are copied unchanged, because only the application can apply the commands.
+    As a result, the new cluster reuses the indexes of the lost log entries.
     """
     old, snapshot, files = contents.identity, contents.newest, LocalFileSystem()
     # Replace all entries except commands with no-ops, because old configuration entries would bring the old members back.

@@ -71,7 +71,7 @@ def break_lock(session: Session, name: str, is_agreed: bool) -> None:
 async def _end(client: Client, fence: Fence) -> bool:
     """Delete a holder's lock key. Return False if that holder no longer has the lock.
 
-    The holder normally notices the loss within a third of its lease's TTL.
+    The holder notices the loss within a third of its lease's TTL, unless it is paused or cannot reach the cluster.
     """
     return (await client.txn([fence.holds], [Delete(fence.key)])).succeeded
 

@@ -45,8 +45,8 @@ async def with_contacts(
 ) -> ClusterView:
     """Return `view` updated with the leader's last contact with each member, by polling `url` for up to about a second.
 
-    `url` is a node or a load balancer. Polling is needed because a follower normally fetches the contact times from the leader
-    only after it has received a request, so they first appear in a later response.
+    `url` is a node or a load balancer. Polling is needed because a follower fetches the contact times from the leader on
+    demand, after it has received a request. So they first appear in a later response.
 
     `unreached` names the members that the command could not reach. They may have stopped a moment ago. So they count as online in
     the result only if the leader has had contact with them since this call began.

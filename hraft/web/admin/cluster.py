@@ -52,8 +52,8 @@ class MemberAddedDocument(msgspec.Struct):
 class MemberIdDocument(msgspec.Struct):
     """The id under which a node without data can join with the requested name.
 
-    The id is normally the name itself. If a voter or a former member has that name, and the cluster has feature level 1 or
-    higher, the id is the name plus a random number. If a learner already has such an id, that id is returned again.
+    If a voter or a former member has that name, and the cluster has feature level 1 or higher, the id is the name plus a random
+    number. If a learner already has such an id, that id is returned again. In all other cases, the id is the name itself.
     """
 
     id: str

@@ -1,6 +1,15 @@
 """Serves /v1/revision, which raises the store's revision.
 
 When keys are copied from another store, this lets the revision continue above that store's revision.
+
+A restore derives the next revision from the clock (see `hraft.cli.backup.recovery.continue_at_time`). A revision of about 2**47
+or more is ahead of the clock, so a restored cluster can reuse revisions in two cases:
+
+- The revision was raised after the backup was made. The restored cluster then starts below the revisions of the old cluster.
+- Two different backups are restored, one after the other. In rare cases, the second restored cluster starts below a revision that
+  the first restored cluster has used.
+
+In both cases, the operator must raise the revision above the highest revision of the earlier cluster.
 """
 
 from __future__ import annotations

@@ -41,7 +41,7 @@ from hraft.web.bodies import KeyDocument, RecordDocument, fill, record_document
 WATCH_ROUND_EVENTS_COUNT = 1000
 #: The total size of the events, with their keys and values, after which a delivery round ends.
 WATCH_ROUND_BYTES = 256 * 1024
-#: The longest pause before the hub delivers new changes. After a delivery round, the hub normally waits as long as that round
+#: The longest pause before the hub delivers new changes. After a delivery round, the hub waits as long as that round
 #: took, up to this limit. So changes that arrive in quick succession are sent together in one round. The rounds that work off a
 #: backlog follow each other without this pause.
 WATCH_REST_SECONDS = 0.05
