@@ -96,6 +96,9 @@ class FailedLogins:
 
     `begun` counts each attempt as a failure when it starts, so that parallel attempts cannot bypass the limit. `uncount_attempt`
     undoes that count if the attempt succeeds, or if the node was too busy to check the password.
+
+    Sending the same wrong password several times counts as one failure. All IPv6 addresses in one /64 network count as one
+    address. A client that has to wait gets status 429, or the gRPC status code 14 in the etcd API.
     """
 
     def __init__(self, seconds: Callable[[], float]) -> None:
@@ -255,7 +258,9 @@ _Value = TypeVar("_Value")
 class Unconfirmed(msgspec.Struct, frozen=True):
     """A login that matched a user in the node's copy of the replicated store, while the node could not reach the leader.
 
-    The copy may be stale, so the user may have been removed or changed long ago.
+    The copy may be stale, so the user may have been removed or changed long ago. Such a user can still see the node's status, and
+    read its data with `level=stale`. All other requests get status 503, and so do requests with an unknown password or token. The
+    users in the node's user file are not affected.
     """
 
     user: User
@@ -376,8 +381,8 @@ class Logins:
         except LoginNeeded:
             if is_confirmed:
                 raise
-            # The credentials may be newer than this node's copy of the users. Report a temporary error, because clients normally
-            # do not retry after a 401.
+            # The credentials may be newer than this node's copy of the users. Report a temporary error, because clients do not
+            # retry with the same credentials after a 401.
             raise LoginsBusy(_UNKNOWN) from None
         return user if is_confirmed or not user.index else Unconfirmed(user)
 

@@ -1,4 +1,7 @@
-"""`Election/Observe`: a gRPC stream that sends the current leader of an election, and changes of the leader or its value."""
+"""`Election/Observe`: a gRPC stream that sends the current leader of an election, and changes of the leader or its value.
+
+A client that observes an election counts towards the node's limit on watches.
+"""
 
 from __future__ import annotations
 

@@ -52,6 +52,9 @@ def _acquired(
     """Return a plan that joins the queue `name`, waits until its key is first, and then returns `answer(key, record)`.
 
     The key is `name`, a slash, and the lease id in hexadecimal. If `lease` is 0, a new lease is granted.
+
+    Unlike other requests, a waiting call is checked again when its turn comes. It fails if the caller's token, password or
+    permission is no longer valid.
     """
     if lease < 0:
         raise LeaseNotFound

@@ -2,7 +2,11 @@
 
 etcd responds to a write only after the member that received the request has applied the write. Clients rely on this: they expect
 serializable reads to show their own writes, and they expect revisions never to decrease. Because the writes wait, a response that
-is built from this node's local data meets these expectations without waiting itself.
+is built from this node's local data meets these expectations without waiting itself. This holds for serializable reads, hashes
+and the status.
+
+If a follower cannot apply a committed write within 5 s, the call fails with "request timed out", although the write has taken
+effect.
 """
 
 from __future__ import annotations

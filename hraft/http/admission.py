@@ -17,6 +17,8 @@ room, it closes an existing connection:
 
 A *guest* is a connection that is accepted beyond the limit for a short time, in case it carries an urgent request such as a lease
 renewal. A *user* is an authenticated client, or any client if authentication is off.
+
+A node accepts up to 96 guests at a time (GUESTS_COUNT). Only 48 of them may use gRPC, for up to 2 s each.
 """
 
 from __future__ import annotations
@@ -54,7 +56,9 @@ LOGIN_SECONDS = 2.0
 
 
 class ConnectionPriority(IntEnum):
-    """The priority of a connection when the node must close one to make room. Lower values are normally closed first.
+    """The priority of a connection when the node must close one to make room. Lower values are closed first.
+
+    `_ORDER_WITH_LOGINS` has one exception to this order, and KEPT_SECONDS protects connections that were used recently.
 
     The priority depends on what the client has done on the connection. Only a user (an authenticated client, or any client if
     authentication is off) can reach SERVED and HOLDING.

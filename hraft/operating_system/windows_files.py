@@ -81,7 +81,8 @@ def remove(path: str) -> None:
 def replace(old: str, new: str) -> None:
     """Rename `old` to `new`, replacing any existing file.
 
-    `old` may be open. If `new` is open, retry for about 30 seconds, and raise PermissionError if it stays open.
+    `old` may be open. If `new` is open, retry for about 30 seconds, and raise PermissionError if it stays open. A node stops
+    after that error, and its data is not damaged.
     """
     for seconds in _RETRY_SECONDS:
         try:

@@ -6,6 +6,17 @@ collection takes longer than the election timeout.
 Tuning Python's collection thresholds cannot prevent such pauses. The thresholds count allocations minus deallocations, so while
 clients connect and disconnect, the young generation can grow until it contains the objects of all clients. In addition, Python
 3.14.0 to 3.14.4 visits old objects in every automatic collection.
+
+So while a node has more than FEW_CLIENTS_COUNT connections and watches, it collects only the youngest generation, ten times a
+second. As a fallback, it runs a full collection when Python has allocated more than twice the expected number of memory blocks.
+The expected number is the number of blocks that remained after the previous fallback collection, plus an allowance that grows
+with the peak number of clients.
+
+The fallback has two limits:
+
+- It counts blocks and not bytes. Before Twisted 26.10, only a garbage collection frees the memory of a closed TLS connection.
+  With those versions, aborted downloads of large responses can occupy hundreds of MiB before the fallback runs.
+- It does not work with PYTHONMALLOC=malloc, because Python then counts no blocks.
 """
 
 from __future__ import annotations

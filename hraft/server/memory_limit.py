@@ -44,7 +44,12 @@ class MemoryShares(msgspec.Struct, frozen=True):
 
     @property
     def log_bytes(self) -> int:
-        """The total size of new log entries at which the next snapshot is due at the latest."""
+        """The total size of new log entries at which the next snapshot is due at the latest.
+
+        Regardless of --snapshot-entries, a node takes a snapshot when its log has grown by 64 MiB. If the store was larger than
+        that at the last snapshot, the log may grow to the size of the store instead. This value, 1/24 of the memory, limits both
+        cases. At a restart, the node has to apply all log entries since the last snapshot.
+        """
         return self.memory_bytes // 24
 
     @property
@@ -59,7 +64,7 @@ class MemoryShares(msgspec.Struct, frozen=True):
 
 
 def memory_limit_bytes(root: Path = Path("/")) -> int:
-    """Return the lowest of the memory limits of the machine, the cgroups and the process.
+    """Return the lowest of the memory limits of the machine, the cgroups and the process (`ulimit -v` and `ulimit -d`).
 
     `root` is the directory in which to look for proc/ and sys/.
     """

@@ -5,6 +5,14 @@ These options set the certificate that the node presents, and the certificate au
 connection                          own certificate     authorities
 HTTP port                           --cert, --key       --client-cacert (optional)
 between nodes, at both ends         --cert, --key       --cacert; or --raft-secret instead of certificates
+
+Between nodes, the node that opens a connection checks that the other node's certificate matches the host in the other node's
+--raddr-adv. The node that accepts the connection does not check the host.
+
+A joining node verifies the members in --join with --cacert, or else with the operating system's trusted CAs. So with TLS, only a
+server with a certificate from one of these CAs receives the credentials of --join-auth.
+
+Each port reloads its certificates separately. If the changed files are invalid for one port, that port keeps its old certificate.
 """
 
 from __future__ import annotations

@@ -53,6 +53,7 @@ from hraft.operating_system.files import (
 #
 # Generated keys use the curve P-256, and only the owner can read a new key file. Only a renewal replaces existing files.
 # Another program may have created the CA, so each new certificate is verified against it before it is written.
+# The key of such a CA can be RSA, RSA-PSS, ECDSA, Ed25519 or Ed448.
 
 
 AUTHORITY: Final = "ca"
