@@ -54,7 +54,7 @@ READS_TOO_MUCH: Final = (
 #: that branch runs, the store rejects the unknown lease, and `error_of` translates the id back into the error.
 FAILING_LEASES: Final = {REFUSALS["compacted"]: 2**63 - 2, REFUSALS["bad_revision"]: 2**63 - 3, READS_TOO_MUCH: 2**63 - 4}
 #: The gRPC status code for some errors that etcd does not have, by hraft error code. Most of them report a limit of the node. For
-#: these errors, clients normally get hraft's own message, which names the limit.
+#: these errors, clients get hraft's own message, which names the limit, unless `error_of` finds an etcd message first.
 _LIMITS: Final = {
     "too_many_watchers": EXHAUSTED,
     **dict.fromkeys(("too_many_logins", "logins_busy", "memory_full", "outcome_unknown", "too_slow"), UNAVAILABLE),

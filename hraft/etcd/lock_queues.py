@@ -210,8 +210,8 @@ class LockQueues:
     async def _held(self, put: Put) -> Record | None:
         """Return the key's record if the key already holds the lock and `put` can be skipped. Otherwise return None.
 
-        Normally a call must put its key even if the key exists. An earlier, cancelled call with the same key may still be about
-        to delete it in `_leave`, on any node, and a new put makes that deletion a no-op. The put can be skipped only if the key
+        An existing key is not enough to skip the put. An earlier, cancelled call with the same key may still be about to
+        delete it in `_leave`, on any node, and a new put makes that deletion a no-op. The put can be skipped only if the key
         was last written by a call that acquired the lock, because such a call never runs `_leave`.
         """
         own = self._store.get(put.key)

@@ -473,8 +473,8 @@ class EtcdService:
         # Ignore the quota alarm, because all nodes reach the storage quota together. If a load balancer then avoided them all, no
         # client could delete keys to free space.
         for each in listed_alarms(alarm for alarm in self._node.alarms.active if alarm.kind != QUOTA_EXCEEDED):
-            # An alarm counts if it is this node's own, or if the leader is out of space. A full disk on another follower normally
-            # does not affect the writes of this node's clients.
+            # An alarm counts if it is this node's own, or if the leader is out of space. A full disk on another follower does not
+            # affect the writes of this node's clients, as long as a majority of the voters can still write.
             is_affected = each.member_id == own or (each.member_id == leader and each.alarm is AlarmType.NOSPACE)
             if is_affected and each.alarm.name not in excluded:
                 return f"ALARM {each.alarm.name}"

@@ -357,8 +357,9 @@ class Http2Connection(protocol.Protocol):
     def turn(self) -> tuple[ConnectionPriority, float] | None:
         """The connection's priority and the time since when it is idle, or None if it must not be closed to make room.
 
-        As with `HttpConnection.turn`, the result is None for a guest (a connection accepted beyond the limit), and normally while
-        the connection of an authenticated user (any client, if authentication is off) is busy or closing.
+        As with `HttpConnection.turn`, the result is None for a guest (a connection accepted beyond the limit). It is also None
+        while the connection is busy or closing, if its priority is at least SERVED or a user's call is being answered. If
+        authentication is off, it is None for every busy or closing connection.
         """
         if self._is_guest:
             return None
@@ -469,7 +470,7 @@ class Http2Connection(protocol.Protocol):
                         self._handle(event)
                 now = self._clock.seconds()
         except H2Error:
-            self._close(None)  # `h2` has normally already queued a GOAWAY frame with the error code.
+            self._close(None)  # For a protocol error, `h2` has already queued a GOAWAY frame with the error code.
         finally:
             self._is_parsing = False
         if self._is_closing:

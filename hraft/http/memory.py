@@ -15,7 +15,7 @@ from hraft.http.problems import ETCD_ERROR, NOT_DONE, UNKNOWN, Problem, retry_la
 
 #: The limit on the total size of the buffers of all clients.
 CONNECTIONS_BYTES = 256 * 1024 * 1024
-#: The buffers of a connection normally do not count against the total limit as long as they are no larger than this. For
+#: The buffers of a connection do not count against the total limit as long as they are no larger than this. For
 #: incomplete HTTP/1 requests, the allowance can be lower: see `MemoryBudget.uncounted_bytes`.
 UNCOUNTED_BYTES = 64 * 1024
 #: The memory that uncounted incomplete HTTP/1 requests may use on all connections together. With many connections, the allowance

@@ -68,7 +68,7 @@ class RequestParser:
 
     Clients send nearly the same headers in each request. A header block that llhttp has accepted is cached under its exact bytes,
     including the final empty line, and is not parsed again (`_remember` has the exceptions). A block that differs only in the
-    value of Idempotency-Key normally also hits the cache.
+    value of Idempotency-Key also hits the cache, if `_IDEMPOTENCY_KEY` matches that header.
     """
 
     def __init__(self) -> None:

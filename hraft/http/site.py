@@ -44,10 +44,13 @@ _log = Logger()
 class HttpSite(ServerFactory):
     """The HTTP server factory. It serves at most `connections_count` clients at a time.
 
-    At that limit, a new client replaces an existing connection, normally an idle one. If no connection can be replaced, the new
-    client becomes a *guest*, or is refused if there are too many guests. An HTTP/1 guest may send one request, which is refused
-    unless it matches the patterns in `admission`, as a lease renewal does. The first bytes of a gRPC connection do not show
-    whether it will renew a lease, so a limited number of gRPC guests may stay for a moment.
+    At that limit, a new client replaces an idle connection. If authentication is on, it can also replace a busy connection that
+    has no authenticated user.
+
+    If no connection can be replaced, the new client becomes a *guest*, or is refused if there are too many guests. An HTTP/1
+    guest may send one request, which is refused unless it matches the patterns in `admission`, as a lease renewal does. The first
+    bytes of a gRPC connection do not show whether it will renew a lease, so a limited number of gRPC guests may stay for a
+    moment.
 
     `api` answers all requests until `serve` replaces it.
     """
@@ -198,7 +201,7 @@ class HttpSite(ServerFactory):
             )
 
     def _make_room(self) -> bool:
-        """Close a connection, normally an idle one, to make room for a new one. Return False if none may be closed."""
+        """Close an idle or unauthenticated connection to make room for a new one. Return False if none may be closed."""
         connection = self._idle.replaceable(self.clock.seconds(), self.admission.has_logins)
         if connection is not None:
             connection.refuse(_too_many(self.connections_limit))

@@ -15,7 +15,7 @@ from hraft.http.messages import CLOSE, headers_of
 from hraft.net.sockets import set_dead_peer_timeout
 
 #: A watcher whose machine acknowledges no data for this long is disconnected. This is longer than WATCH_UNREAD_SECONDS, so that a
-#: watcher that is merely slow normally hits that timeout first, and receives an error message with the reason.
+#: watcher that is merely slow hits that timeout first, and receives an error message with the reason.
 WATCH_VANISHED_SECONDS = 60.0
 
 

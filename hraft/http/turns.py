@@ -35,7 +35,7 @@ from hraft.time_budget import (
 #: responses are sent immediately. Their number doubles after each such iteration, up to this limit.
 IMMEDIATE_COUNT: Final = 32
 #: Batching starts after an event loop iteration with at least this many responses. While batching, the requests of an iteration
-#: are normally all received before the first one is answered.
+#: are received before the first one is answered.
 BATCH_COUNT: Final = 4
 #: On a node with many clients, a periodic lease renewal waits up to this long to be batched with other renewals.
 GATHER_SECONDS: Final = 0.05

@@ -418,7 +418,7 @@ def _check_time(where: str, certificate: x509.Certificate, now: float) -> None:
 
 
 def _objections_to_others(others: Sequence[x509.Certificate], now: float) -> Iterator[str]:
-    """Yield a warning for each expired certificate in `others`, which are normally intermediate certificates.
+    """Yield a warning for each expired certificate in `others`, such as an intermediate certificate.
 
     This is not an error, because the other end may be able to build a different path to a CA that it trusts.
     """

@@ -252,8 +252,8 @@ def send(transport: Any, data: bytes) -> None:
 def close_now(transport: Any, clock: IReactorTime) -> None:
     """Close a connection before the reactor polls again, without waiting for the other end.
 
-    A plain TCP or UNIX connection is closed normally, unless it has buffered data or is already closing. Any other connection is
-    aborted, which resets it, so the other end may lose data that was already sent.
+    A plain TCP or UNIX connection is closed without a reset, unless it has buffered data or is already closing. Any other
+    connection is aborted, which resets it, so the other end may lose data that was already sent.
     """
     if (
         isinstance(transport, _CONNECTIONS)

@@ -120,7 +120,7 @@ class SecuredConnection(BufferingTLSTransport):
         if self._is_settled or not self._is_handshake_done:
             return
         if self.host is not None and not self.is_host_verified:
-            # A safety net: the verification callback normally rejects a wrong certificate during the handshake. This check covers
+            # A safety net: the verification callback rejects a wrong certificate during the handshake. This check covers
             # the case that OpenSSL accepts a certificate without calling that callback.
             self.objection = self.objection or "the certificate was not verified"
             self.abortConnection()
@@ -196,7 +196,7 @@ class SecuredConnection(BufferingTLSTransport):
         if not self._is_settled and not self.objection and self._reason is not None:
             self.objection = explain_error(self._reason.value)
         super().connectionLost(reason)
-        # Drop what Twisted keeps after the connection is lost: the unsent data, and the producer. The producer is normally the
+        # Drop what Twisted keeps after the connection is lost: the unsent data, and the producer. The producer can be the
         # wrapped protocol, which refers back to this object and so forms a reference cycle.
         self._producer = None
         self._appSendBuffer = []

@@ -32,8 +32,7 @@ from hraft.server.split_brain_rule import has_quorum
 T = TypeVar("T")
 
 STATUS_TIMEOUT_SECONDS = 3.0
-#: The timeout of a join request. A member normally responds within JOIN_TIMEOUT_SECONDS, and the extra time allows for network
-#: delays.
+#: The timeout of a join request. A member responds within JOIN_TIMEOUT_SECONDS, and the extra time allows for network delays.
 ANSWER_TIMEOUT_SECONDS = JOIN_TIMEOUT_SECONDS + 5.0
 FIRST_PAUSE_SECONDS = 0.1
 LONGEST_PAUSE_SECONDS = 2.0
@@ -115,7 +114,9 @@ class JoinClient:
         ask_without_login: Ask | None = None,
         close_connections: Callable[[], object] = lambda: None,
     ) -> None:
-        """The client describes the last response of each target in `answers`, keyed by address, for the dashboard.
+        """`answers` is a dictionary that this object fills, for the dashboard.
+
+        It maps the address of each target to a description of that target's last response.
 
         `ask` sends requests with the node's credentials. `ask_without_login` sends them without credentials, and is used to poll
         which cluster each target belongs to. It may keep its connections open until `close_connections` is called.

@@ -29,7 +29,7 @@ from hraft.kv.store import KeyValueStore
 from hraft.node import Applied, NodeService
 
 #: While any key has a deadline, the leader writes the current time to the log at least this often. So a restart of all nodes
-#: normally delays the expiry of a key by at most this much, plus the downtime.
+#: delays the expiry of a key by at most this much, plus the time in which the cluster could not commit entries.
 LONGEST_INTERVAL_SECONDS = 2.0
 #: The minimum interval at which the leader writes the current time to the log for new keys or for the next deadline, however many
 #: keys there are.

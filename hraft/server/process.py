@@ -54,8 +54,9 @@ _SELECT_FILES_COUNT = 1024
 _GC_THRESHOLDS = (4_000, 10, 25)
 #: The numbers of glibc's mallopt(3) parameters M_TRIM_THRESHOLD, M_MMAP_THRESHOLD and M_ARENA_MAX.
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
-#: The values for mallopt(3). A block larger than _OWN_PAGES_BYTES normally gets its own pages, which return to the system when
-#: the block is freed. glibc keeps up to _FREE_BYTES of free memory at the end of the heap.
+#: The values for mallopt(3). A block larger than _OWN_PAGES_BYTES gets its own pages, unless it fits into free memory of the
+#: heap. These pages return to the system when the block is freed. glibc keeps up to _FREE_BYTES of free memory at the end of
+#: the heap.
 _OWN_PAGES_BYTES, _FREE_BYTES = 128 * 1024, 4 * 1024 * 1024
 #: How long an exiting process waits until its last log lines are written. The time is generous because a busy machine can be slow
 #: to start a thread.

@@ -29,8 +29,8 @@ _log = Logger()
 class SupervisorStatus(msgspec.Struct, frozen=True):
     """The state of a node, as reported to systemd.
 
-    `is_started` is true once the node has finished starting, which normally includes finding a leader. `is_working` is true
-    while its liveness checks pass. `words` is the text that `systemctl status` shows.
+    `is_started` is true once the node has joined its cluster and found the leader, or has found out that it was removed.
+    `is_working` is true while its liveness checks pass. `words` is the text that `systemctl status` shows.
     """
 
     is_started: bool
