@@ -5,11 +5,13 @@ It works until its folder has the file `rest`, and then stays alive, so that a l
 
 import asyncio
 import faulthandler
+import http.client
 import json
 import multiprocessing
 import os
 import random
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -165,15 +167,16 @@ def keep_lock(chance):
 
 
 STEPS = [read, read, write, change_settings, start_subprocess, keep_lock, keep_lock, *[hold_with_limit] * 9]
+STEPS_WITHOUT_LIMITS = [read, write, change_settings, lambda _: hold()]
 
 
-def work(seed, steps_count=sys.maxsize, passing=()):
+def work(seed, steps_count=sys.maxsize, passing=(), steps=STEPS):
     chance, process_id = random.Random(seed), os.getpid()
     for _ in range(steps_count):
         if os.path.exists("rest"):
             return
         try:
-            chance.choice(STEPS)(chance)
+            chance.choice(steps)(chance)
             note("step", time.monotonic())
         except EXCUSED:
             note("excused")
@@ -231,8 +234,17 @@ def asgi():
     return app
 
 
+def is_closing_a_file(stack):
+    """Return whether a stack may be in the finalizer of a response or a socket file.
+
+    Before Python 3.13, such a finalizer discards the exceptions of `close` without calling `sys.unraisablehook`.
+    """
+    return any(frame.name == "close" and frame.filename in (http.client.__file__, socket.__file__) for frame in stack)
+
+
 def celery():
     """Return an application whose worker gives itself tasks, which run into their soft time limit."""
+    from billiard.pool import SIG_SOFT_TIMEOUT, soft_timeout_sighandler
     from celery import Celery, signals
     from celery.exceptions import SoftTimeLimitExceeded
 
@@ -247,9 +259,40 @@ def celery():
             work(seed, 500, passing=SoftTimeLimitExceeded)
         except SoftTimeLimitExceeded:
             signal.setitimer(signal.ITIMER_REAL, 0)
+
+    @app.task(name="checking_task", soft_time_limit=0.2, throws=(SoftTimeLimitExceeded,))
+    def checking_task(seed):
+        """Work without a second time limit until the soft limit is signalled, and note whether its exception arrives."""
+        signalled_stacks, discarded = [], []
+
+        def on_soft_limit(number, frame):
+            signalled_stacks.append(traceback.extract_stack(frame))
+            soft_timeout_sighandler(number, frame)
+
+        def on_unraisable(report):
+            if report.exc_type is SoftTimeLimitExceeded:
+                discarded.append(True)
+            else:
+                sys.__unraisablehook__(report)
+
+        chance = random.Random(seed)
+        try:
+            sys.unraisablehook = on_unraisable
+            signal.signal(SIG_SOFT_TIMEOUT, on_soft_limit)
+            while not signalled_stacks and not os.path.exists("rest"):
+                work(chance.random(), 1, passing=SoftTimeLimitExceeded, steps=STEPS_WITHOUT_LIMITS)
+            # Python itself discards an exception in a finalizer or a weakref callback, which the client cannot prevent.
+            if signalled_stacks and not discarded and not is_closing_a_file(signalled_stacks[0]):
+                note("fault", f"a soft limit was signalled, but has not arrived:\n{''.join(signalled_stacks[0].format())}")
+        except SoftTimeLimitExceeded:
             note("soft limit")
 
-    signals.worker_ready.connect(lambda **_: [task.delay(seed) for seed in range(300)], weak=False)
+    def send_tasks(**_):
+        for seed in range(300):
+            checking_task.delay(seed)
+            task.delay(seed)
+
+    signals.worker_ready.connect(send_tasks, weak=False)
     return app
 
 

@@ -105,7 +105,7 @@ def web_server(app: str, command: str, trial: Trial, first_line: str = ""):
 def celery(trial: Trial):
     command = "celery -A tasks worker --pool prefork --concurrency 3"
     worker = trial.start("tasks", "app = hosted_program.celery()", *command.split())
-    trial.wait_for("soft limit")
+    trial.wait_for("soft limit", 12)  # Each limit that is signalled, but does not arrive, is noted as a fault.
     yield
     worker.process.terminate()
     expect_exit(0, worker)
