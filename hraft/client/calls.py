@@ -323,8 +323,8 @@ class Calls:
         timeouts = self._caller.timeouts.deadline_seconds if reconnect_timeout_seconds is None else reconnect_timeout_seconds
         first_revision = None if since is None else to_integer(since, "since")
         stream = WatchStream(self._caller, self._scope.child(), query, first_revision, timeouts)
-        # A watch without `since` must record its start revision before the next write. A blocking watch normally does that when
-        # it is created.
+        # A watch without `since` must record its start revision before the next write. A blocking watch does that when it is
+        # created.
         if since is None and not self._caller.driver.is_blocking:
             self._new_watches[stream] = None
         return Watch(stream)

@@ -2,6 +2,12 @@
 
 This applies to clients that were created without explicit endpoints, and to their mirrors. Outside of pytest, these clients and
 their blocking mirrors are merely registered here when they are created, and no request passes through this module.
+
+The locks, elections and jobs of an isolated client are redirected with it. An isolated client ignores TLS files, and credentials
+from environment variables. Its mirrors use temporary cache files, and neither read nor write the application's cache files.
+
+Isolated clients use a spare node at import time, in tests without `hraft_node`, and in fixtures that are set up before
+`hraft_node`. The spare node begins empty, and keeps its keys until pytest ends.
 """
 
 from __future__ import annotations

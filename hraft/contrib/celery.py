@@ -5,6 +5,27 @@
 The beat processes of an application elect a leader. Before the leader sends a task, it stores the time of that run, with a
 write that succeeds only while it is still the leader. So a beat that was replaced cannot begin another run, and its successor
 never repeats a run.
+
+In return, a run can be late or missed:
+
+- If no beat is elected, or the cluster takes no writes, each entry that becomes due is sent once afterwards, even if it was due
+  several times.
+- If the beat has stored the run, but ends before it sends the task, or gets no confirmation within the time to live (15 seconds
+  by default), the run is missed.
+- If the beat is paused after it has stored the run, the run is sent when the beat continues.
+- If the task cannot be sent, for example without the broker, the run is missed. The beat resigns, and rejoins the election when
+  it can reach the broker again.
+- If the broker does not respond, the run is late or missed, and the beat resigns after the time to live.
+
+The elected beat deletes the stored run of each entry that is not in its schedule. If such an entry is added again later, it is
+treated as a new entry. The file `celerybeat-schedule` is never read.
+
+A beat whose clock is ahead stores times that are in the future, and a later beat does not send those entries before the stored
+times. If a stored time is more than a minute in the future, the beat logs a warning that names the key. To recover, delete these
+keys, and then restart the elected beat.
+
+A restore resets the stored times, so the next elected beat sends one extra run of each entry that has been due since the backup.
+There are no extra runs if the elected beat keeps running through the restore.
 """
 
 from __future__ import annotations

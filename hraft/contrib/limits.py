@@ -5,6 +5,13 @@
     Limiter(..., storage_uri="hraft://host1:11000,host2:11000")
 
 The import registers the schemes hraft, hrafts, async+hraft and async+hrafts. The names in this module are private.
+
+A fixed window can end about 0.2 seconds late. The strategy `moving-window` raises NotImplementedError.
+
+Without a majority, a hit raises an HraftError after `deadline_seconds`, and may still be counted later. With the storage option
+`wrap_exceptions`, the hit raises a StorageError instead. Further hits in the same process raise Unavailable at once, and are not
+counted, until the cluster accepts writes again. slowapi blocks its event loop during each hit, so an outage blocks that loop only
+once.
 """
 
 from __future__ import annotations

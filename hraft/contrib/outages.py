@@ -83,5 +83,5 @@ class _Outage(threading.Thread):
 
 
 def _is_outage(error: ClientError) -> bool:
-    """Return whether the client normally raises `error` only after all its retries, so the next call would be slow, too."""
+    """Return whether `error` indicates an outage, in which the next call would also fail only after all its retries."""
     return isinstance(error, Unavailable | OutcomeUnknown) or (isinstance(error, Refused) and error.code == "split_brain")

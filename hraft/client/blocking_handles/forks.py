@@ -2,6 +2,10 @@
 
 Replacing the state opens no connection. Locks, elections and jobs need no such step: each acquisition starts afresh from the
 client, and the child ignores acquisitions of its parent.
+
+The child gets a new session and new connections, so it may close all inherited file descriptors, as a daemon does. A mirror
+begins with the parent's content. It starts to follow changes a second after the fork, or when it is first read. A mirror that was
+opened in a `with` block starts to follow changes only when it is read.
 """
 
 from __future__ import annotations

@@ -20,8 +20,9 @@ if TYPE_CHECKING:
 class BlockingWatch(Wrapper[Watch], ForkAware, Iterator[Change]):
     """A blocking Watch, for use in `with` blocks and `for` loops. `close` can be called in any thread.
 
-    Without `since`, the watch reports the changes from the start of its `with` block. If it has no `with` block, it normally
-    reports the changes from its creation. If it was created in an event loop, it begins when it is first used.
+    Without `since`, the watch reports the changes from the start of its `with` block. If it has no `with` block, it reports the
+    changes from its creation. There are two exceptions, in which the watch begins when it is first used: it was created in an
+    event loop, or the cluster could not be read within a second of its creation.
     """
 
     def __init__(self, create: Callable[[], Watch]) -> None:

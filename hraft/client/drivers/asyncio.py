@@ -1,4 +1,9 @@
-"""`AsyncioDriver`: the I/O of `AsyncioClient`, with aiohttp."""
+"""`AsyncioDriver`: the I/O of `AsyncioClient`, with aiohttp.
+
+Background tasks, such as lease renewals and mirror updates, stop when `asyncio.run` ends. They resume with the client's first
+call in the next event loop. They do not resume after `loop.run_until_complete` and `loop.close()`, because the tasks then remain
+in the closed loop. Such a program must use `asyncio.run` instead, or open its mirrors again in the new loop.
+"""
 
 from __future__ import annotations
 

@@ -9,6 +9,12 @@ thread. Other threads only shut its socket down.
 
 A signal handler can raise any built-in exception. So the driver reports its own conditions only with its own exception classes,
 and `_is_network_error` has to recognize only the errors of sockets and of http.client.
+
+Under gevent, a signal handler runs in the hub, which must not block. So `close`, `release`, `resign` and `revoke` may return at
+once there, and finish in the background (see `clean_up`).
+
+Some versions of Python 3.12 cannot start a thread after the main thread has ended, for example in an `atexit` function. Acquiring
+a lock or running a job then raises RuntimeError.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ time for those blocks to end. This module uses no lock itself, because a child c
 
 At exit, Python stops daemon threads wherever they are. If a thread is in compiled code, such as pydantic's, the process can
 crash. So the exit waits for the same blocks.
+
+The exit waits up to 10 seconds for a settings validator, and up to 2 seconds for a callback.
 """
 
 from __future__ import annotations

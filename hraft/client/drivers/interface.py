@@ -3,6 +3,9 @@
 The client's logic is written once, as coroutines that do their I/O and their waiting through a `Driver`. So that logic does not
 depend on a Twisted reactor or an asyncio event loop. This package has three drivers: `asyncio`, `twisted` and `blocking`. The
 methods of the `blocking` driver block the calling thread, so with that driver the coroutines never suspend.
+
+Timeouts and network failures, including a slow lookup of a host name, must reach the application as hraft's errors, and never as
+the built-in TimeoutError.
 """
 
 from __future__ import annotations
@@ -218,8 +221,8 @@ class Driver(Protocol):
     def close_idle_connections(self, url: str | None = None) -> None:
         """Close the idle connections to the address of `url`, or to all addresses if `url` is None.
 
-        The next request then normally resolves the host name again, and opens a new connection. This method does nothing if the
-        application has supplied its own HTTP client.
+        A request that needs a new connection then resolves the host name again. This method does nothing if the application has
+        supplied its own HTTP client.
         """
 
     async def close(self) -> None:

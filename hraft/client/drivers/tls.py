@@ -133,7 +133,7 @@ def _context(authorities: str, chain: list[str], key: str) -> ssl.SSLContext:
 def _file(text: str) -> Iterator[str]:
     """Yield the path of a temporary file that contains `text`, because `ssl` reads certificates only from files.
 
-    Where `os.memfd_create` is available, as it normally is on Linux, the file exists only in memory.
+    Where `os.memfd_create` is available, as on Linux, the file exists only in memory.
     """
     if hasattr(os, "memfd_create"):
         with open(os.memfd_create("hraft"), "w") as file:

@@ -3,6 +3,20 @@
 There are two. First, uWSGI imports the application, and then forks its workers without running Python's fork hooks. If another
 thread is waiting for the GIL at that moment, the worker hangs. Second, without the option `enable-threads`, a worker holds the
 GIL while it waits for a request, so no other thread can run.
+
+A mirror polls where it can have no thread: a read reloads all keys if they were last loaded more than a second ago. As a rule of
+thumb, polling is suitable for up to 10,000 keys. During an outage, a polling mirror tries to reload every ten seconds, and each
+attempt delays one read by a second. Without `enable-threads`, creating a mirror with `on_change` at module level raises
+RuntimeError.
+
+Mirrors poll in the master, and each worker starts its own thread. A mirror with `on_change` loads its keys when the master
+imports the application. In each new worker, `on_change` then receives the changes since that import.
+
+A worker that starts during an outage, or while the store has an invalid value, depends on the mirror's cache file. Without that
+file, the worker has only the keys that the master read during the import. If the master read none, reads in the worker raise
+InvalidSettings or Unavailable.
+
+With pyuwsgi, a mirror that is created before `pyuwsgi.run()` starts its thread in the process that becomes the master.
 """
 
 from __future__ import annotations

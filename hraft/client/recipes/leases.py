@@ -53,8 +53,8 @@ class LeaseHandle:
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Call `callback` once when the lease is lost, or now if it is lost already. `revoke` does not count as a loss.
 
-        In a blocking client, a later loss normally runs the callback in one of the client's threads. If the callback
-        is a coroutine function, it runs in the background. Exceptions raised by the callback are logged.
+        In a blocking client, a later loss runs the callback in one of the client's threads, unless no thread can be started. If
+        the callback is a coroutine function, it runs in the background. Exceptions raised by the callback are logged.
         """
         self._keeper.on_lost(callback)
 

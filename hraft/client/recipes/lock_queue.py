@@ -7,9 +7,9 @@ with the same prefix are ignored.
 Locks also exclude etcd clients that use the same name. A participant waits until all older keys of etcd clients are gone (see
 `etcd_entries`), provided that it may read them. An etcd client waits for every older key below `name/`.
 
-The cost normally does not depend on the length of the queue (see `_RECENT_ENTRIES_COUNT` for an exception). A participant
-watches only a few keys directly ahead of its own. It rereads only the key range that was in use when it joined, because no key
-can be added ahead of it later.
+The cost does not depend on the length of the queue, except as described at `_RECENT_ENTRIES_COUNT`. A participant watches only a
+few keys directly ahead of its own. It rereads only the key range that was in use when it joined, because no key can be added
+ahead of it later.
 """
 
 from __future__ import annotations

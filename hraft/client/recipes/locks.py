@@ -50,7 +50,8 @@ class LockHandle:
         A callback that is registered before `acquire` applies to every later acquisition. A callback that is registered after
         `acquire` applies only to the current acquisition. See also `Lease.on_lost`.
 
-        If an operator breaks the lock, the holder normally notices within a third of `ttl_seconds`.
+        If an operator breaks the lock, the holder notices within a third of `ttl_seconds`, unless the holder is paused or the
+        cluster does not respond.
 
         Use the callback to stop work that is still running. The callback is not called if you call `release` before the client
         has noticed the loss. The client can notice a loss late, for example if the process was paused. To find out whether the

@@ -2,6 +2,10 @@
 
 The key `JOB/once` is the job's checkpoint: it contains the latest period that is done. A client runs the job and updates this key
 while it holds a lock that is also named `JOB/once`.
+
+With `every`, the period comes from this machine's clock. An hourly run that starts just before the full hour, for example because
+this clock is slightly behind a scheduler's clock, counts for the earlier hour. The run is skipped if that hour is done, and the
+new hour may then get no run. Likewise, a run that is delayed until the next hour counts for that hour.
 """
 
 from __future__ import annotations

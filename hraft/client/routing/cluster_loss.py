@@ -11,6 +11,9 @@ from behind a load balancer, and their timeouts could then add up to more than t
 
 If the client cannot start a thread, the calling thread asks the nodes one after another. The call may then exceed its deadline,
 because a check that ended at a short deadline would never find that unresponsive nodes are lost.
+
+The check takes up to a second, and calls with a shorter deadline fail until it has finished. Without threads, it takes a second
+for each unresponsive node.
 """
 
 from __future__ import annotations

@@ -60,8 +60,8 @@ class Hedge:
     async def take_over(self, error: NoResponse, deadline: float) -> None:
         """Wait for the duplicate request after the original has failed with `error`. Raise `HedgeWon` if it succeeds.
 
-        Return normally if no duplicate was sent, if it fails, at `deadline`, or when the scope ends. Waiting is better than
-        retrying, because the duplicate has a head start.
+        Return without an exception if no duplicate was sent, if it fails, at `deadline`, or when the scope ends. Waiting is
+        better than retrying, because the duplicate has a head start.
         """
         if self._ended is not None:
             await self._scope.pause(deadline - self._scope.driver.seconds(), self._ended)

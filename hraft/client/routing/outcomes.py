@@ -94,7 +94,7 @@ def decode_key_write(response: Response, read: Callable[[bytes, bytes], T], key:
     try:
         return read(check_success(response, key).body, key)
     except BadResponse as error:
-        # The error is not from hraft, so the write did not reach a node.
         if response.status >= 300 and "code" not in problem_document(response):
+            # An error without a code is not from hraft, so the write did not reach a node.
             raise
         raise OutcomeUnknown(str(error)) from error

@@ -7,6 +7,26 @@ recovery.
 
 Only a call that has changed keys counts as a write. If reads counted, a single read from a cluster that was restored by mistake
 would lock the client out of the original cluster.
+
+A failed condition, a transaction that only reads, and the grant of a lease change no key, and so count as reads. Acquiring a lock
+and running a job count as writes. Each client object tracks its own last write. A forked child inherits that record, but a new or
+unpickled client has none. Calls with an `endpoint` argument are not checked.
+
+If only an outdated cluster responds, the effect depends on whether the client has written:
+
+- A client that has written neither reads nor writes in that cluster. Calls and watches raise Refused (`split_brain`), whose
+  message identifies both clusters in the format of the X-Hraft-Cluster header. The error comes after about 3 seconds if the other
+  endpoints refuse connections, and otherwise at the deadline. A write that may have reached the client's own cluster raises
+  OutcomeUnknown instead. Locks and leases are lost when their time to live runs out. Mirrors keep their content, and log a
+  warning once a minute. The client works again when its own cluster responds, or when a restore or recovery has replaced both
+  clusters.
+- A client that has only read continues with the older data. Its mirrors load that data, and log a warning. Its watches log a
+  warning, and raise Refused (`bad_revision`).
+
+To learn the revision of a cluster, `Caller` may count the keys with the prefix `hraft-revision-check`. The user needs no
+permission for that prefix.
+
+A cluster whose disks were rolled back reuses revisions, and a client cannot distinguish it from the cluster before the rollback.
 """
 
 from __future__ import annotations

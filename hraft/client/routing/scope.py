@@ -10,6 +10,10 @@ The client owns the root scope. Each lease, lock acquisition, job, observer, wat
    with OutcomeUnknown if a write may have been executed.
 
 Any thread or signal handler can end a scope at any moment, so this module takes no locks.
+
+The scope of a mirror can end when the application drops the mirror (see `Scope.end_with`). But a running mirror refers to its
+model, and the model refers to the global variables of the module that defines it. So a mirror in a global variable of that module
+stays open until it is closed. `open_mirrors` warns when a process has 20 open mirrors of one prefix.
 """
 
 from __future__ import annotations

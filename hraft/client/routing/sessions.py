@@ -29,7 +29,7 @@ from hraft.client.wire.encoding import read_session
 from hraft.client.wire.messages import IDEMPOTENCY_KEY, Request, Response, error_from, problem_document
 from hraft.cluster_identity import has_same_ids
 
-#: A write fails after this many consecutive sessions have expired before it could be executed. That normally means that the
+#: A write fails after this many consecutive sessions have expired before it could be executed. The likely cause is that the
 #: cluster has more clients than it can keep sessions for.
 _NEW_SESSIONS_COUNT = 3
 _EXPIRED = ("session_expired", "serial_expired", WRONG_CLUSTER)

@@ -11,8 +11,8 @@ from hraft import limits
 
 #: The base timeout for the first attempt of a call that can be retried. It doubles after each attempt that times out.
 CLIENT_FIRST_ATTEMPT_SECONDS = 2.0
-#: The timeout for the first attempt while the nodes have been responding quickly. It is normally long enough for the cluster to
-#: replace an unresponsive leader.
+#: The timeout for the first attempt while the nodes have been responding quickly. It is meant to give the cluster enough time
+#: to replace an unresponsive leader.
 CLIENT_QUICK_ATTEMPT_SECONDS = 1.0
 #: `CLIENT_QUICK_ATTEMPT_SECONDS` is extended by this much for each concurrent call, so that a burst of calls is not mistaken for
 #: an unresponsive node.
@@ -26,7 +26,7 @@ CLIENT_RETRY_FIRST_SECONDS = 0.05
 CLIENT_RETRY_LAST_SECONDS = 1.0
 #: The backoff for a node at its limit of connections or watches stops growing after this many passes over the nodes.
 _BUSY_ROUNDS_COUNT = 4
-#: Close to the deadline of a foreground call, an attempt normally uses only this fraction of its time if no node responds at all.
+#: Close to the deadline of a foreground call, an attempt uses only this fraction of its time if no node responds at all.
 #: The rest is left for further attempts; see `Timeouts.abandon_time`.
 _PATIENT_SHARE = 0.35
 
@@ -55,9 +55,9 @@ class Timeouts(Struct, frozen=True):
     def abandon_time(self, now: float, until: float) -> float:
         """Return the time at which to abandon an attempt if neither its node nor any probed node responds.
 
-        Normally this is `until`, the time at which the attempt times out. If the deadline of the call is close, the attempt is
-        abandoned earlier, to leave time for more attempts: the health probes may have been lost, so their lack of a response does
-        not prove that all nodes are slow.
+        This is `until`, the time at which the attempt times out, unless the deadline of the call is close. In that case, the
+        attempt is abandoned earlier, to leave time for more attempts: the health probes may have been lost, so their lack of a
+        response does not prove that all nodes are slow.
         """
         seconds = until - now
         is_near = seconds < 0.99 * self.timeout_seconds or self.deadline_seconds < 2 * self.timeout_seconds

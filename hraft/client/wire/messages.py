@@ -36,7 +36,7 @@ class Request(Struct, frozen=True):
     is_streamed: bool = False
     #: The cluster that a write is meant for. Nodes of other clusters reject it.
     cluster: str | None = None
-    #: Whether the request only renews leases. A node normally serves such requests even at its connection limit.
+    #: Whether the request only renews leases. A node at its connection limit accepts a few extra connections for such requests.
     is_renewal: bool = False
     #: Whether this is a hedged read: if the response is late and a retry could miss the deadline, a copy of the request is sent
     #: in parallel. Background lease renewals are hedged in the same way.
@@ -89,8 +89,8 @@ def _unix_seconds(http_date: str) -> float:
 def revision_of(response: Response) -> int | None:
     """Return the revision that a response reports, or None if it reports none.
 
-    For a write that has changed keys, this is the revision of that write. Otherwise, it is normally the current revision of the
-    node's store.
+    For a write that has changed keys, this is the revision of that write. Otherwise, it is a revision that the node's store has
+    reached.
     """
     text = response.headers.get("x-hraft-revision", "")
     return int(text) if text.isdecimal() else None

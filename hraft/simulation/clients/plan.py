@@ -18,8 +18,8 @@ FAULT_KINDS = (
     *("cut", "stale_names", "refusing_proxy", "silent_proxy", "forget", "lossy", "lost_responses", "slow", "overload", "freeze"),
     *("failing_proxy", "busy"),
 )
-#: Faults during which the cluster is normally still reachable, if the client finds a working route. They are chosen about twice
-#: as often as most other faults, and usually last long.
+#: Faults that a client can avoid by finding a working route to the cluster. They are chosen about twice as often as most other
+#: faults, and usually last long.
 _AVOIDABLE_FAULTS = ("stale_names", "refusing_proxy", "silent_proxy", "failing_proxy", "forget", "busy")
 #: Pairs of faults that are injected together, because their combination is the interesting case.
 _PAIRS = (

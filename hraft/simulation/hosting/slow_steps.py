@@ -1,6 +1,6 @@
 """Makes a `CooperativeScheduler` pause between the steps of a queued job, so that other simulated events can happen.
 
-A `CooperativeScheduler` normally pauses when it has used up its time slice. In a simulation that would never happen, because
+A `CooperativeScheduler` pauses when it has used up its time slice. In a simulation that would never happen, because
 computation takes no simulated time.
 """
 

@@ -210,7 +210,7 @@ def crash_leader(world: CheckedWorld, random: Random) -> None:
 
 
 def crash_after_save(world: CheckedWorld, random: Random) -> None:
-    """Crash the next node that saves a vote, normally before it can send a message about that vote.
+    """Crash the next node that saves a vote, immediately after the save.
 
     Sometimes the crash follows the next save of any kind instead. A node that has saved a vote must not vote for another
     candidate in the same term after its restart.
