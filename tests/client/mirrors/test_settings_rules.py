@@ -283,3 +283,66 @@ def test_an_untyped_entry_that_looks_like_another_type_is_reported(text, warning
     value, warnings = read(Untyped, {"options/stream": text})
     assert {"stream": text} == value.options
     assert [True] * warnings_count == ["'web/options/stream'" in each and "as JSON" in each for each in warnings]
+
+
+# --- the names of a field ---------------------------------------------------------------------------
+
+_CHOICES = AliasChoices("http_timeout", "TIMEOUT", AliasPath("http", "wait"))
+
+
+def _with_timeout(base, alias, **config):
+    class Model(base, **config):
+        timeout: timedelta = Field(validation_alias=alias)
+
+    return Model
+
+
+_BY_ATTRIBUTE = _with_timeout(BaseModel, _CHOICES, loc_by_alias=False)
+_OUTER = create_model("Outer", __base__=BaseSettings, db=(_BY_ATTRIBUTE | None, Field(validation_alias=AliasChoices("a", "b"))))
+#: Models with a key that sets their only duration. pydantic reports some errors under another name than that of the key.
+OTHER_NAMES = [
+    *(
+        (_with_timeout(BaseSettings, _CHOICES), key)
+        for key in ("http_timeout", "TIMEOUT", "timeout", "HTTP_Timeout", "http/wait")
+    ),
+    (_with_timeout(BaseSettings, _CHOICES, case_sensitive=True), "TIMEOUT"),
+    (_with_timeout(BaseSettings, "wait", populate_by_name=True), "timeout"),
+    (_with_timeout(BaseSettings, "wait", validate_by_name=True), "Timeout"),
+    (_with_timeout(BaseSettings, _CHOICES, loc_by_alias=False), "Http_Timeout"),
+    *((_BY_ATTRIBUTE, key) for key in ("http_timeout", "TIMEOUT", "http/wait")),
+    *((_OUTER, key) for key in ("a/TIMEOUT", "b/TIMEOUT", "B/http/wait")),
+    (create_model("Many", dbs=(dict[str, _BY_ATTRIBUTE], ...)), "dbs/first/TIMEOUT"),
+    (dataclasses.make_dataclass("Plain", [("db", _BY_ATTRIBUTE)]), "db/TIMEOUT"),
+]
+
+
+@pytest.mark.parametrize(("model", "key"), OTHER_NAMES)
+@pytest.mark.parametrize(("text", "seconds"), [("30", 30), ("5m", 300)])
+def test_a_duration_is_read_under_each_name_of_its_field(model, key, text, seconds):
+    value, warnings = read(model, {key: text})
+    assert f"timeout={timedelta(seconds=seconds)!r}" in repr(value)
+    assert [] == warnings
+
+
+@pytest.mark.parametrize(("model", "key"), OTHER_NAMES)
+def test_an_error_names_the_key_that_exists(model, key):
+    assert (f"web/{key}",) == read(model, {key: "soon"})[0].keys
+
+
+@pytest.mark.parametrize("model", [_with_timeout(BaseSettings, _CHOICES, extra="ignore"), _BY_ATTRIBUTE])
+@pytest.mark.parametrize(
+    "names", list(itertools.combinations(("http_timeout", "HTTP_TIMEOUT", "TIMEOUT", "timeout", "http/wait"), 2))
+)
+def test_an_error_names_the_key_that_takes_precedence(model, names):
+    value, _ = read(model, dict(zip(names, ("PT1S", "PT2S"), strict=True)))
+    if isinstance(value, model):
+        assert (f"web/{names[value.timeout.seconds - 1]}",) == read(model, dict.fromkeys(names, "soon"))[0].keys
+    else:  # The model reads neither name, so the error names a key that it would read.
+        assert ("web/http_timeout",) == value.keys
+
+
+def test_a_key_with_the_name_of_the_attribute_is_ignored_if_only_the_alias_is_allowed():
+    model = _with_timeout(BaseModel, "wait", loc_by_alias=False, extra="forbid")
+    value, [warning] = read(model, {"wait": "5m", "timeout": "1"})
+    assert timedelta(minutes=5) == value.timeout
+    assert "ignores 'web/timeout'" in warning

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, get_args
 
 import msgspec
 
+from hraft.client.mirrors.settings.error_locations import error_path
 from hraft.client.mirrors.settings.models import (
     MISSING,
     alternatives,
@@ -84,7 +85,8 @@ def mismatches(annotation: Any, document: object, error: Exception, path: tuple[
         return found
     cause = error.__cause__ if isinstance(error, msgspec.ValidationError) else error
     if type(cause).__module__.startswith("pydantic") and hasattr(cause, "errors"):
-        return [_of_pydantic(each, document, path) for each in cause.errors(include_url=False)]  # type: ignore[union-attr]
+        errors = cause.errors(include_url=False)  # type: ignore[union-attr]
+        return [_of_pydantic(each, annotation, document, path) for each in errors]
     return [_of_msgspec(error, path) if isinstance(error, msgspec.ValidationError) else _of_program(error, path)]
 
 
@@ -101,20 +103,12 @@ def _parts(annotation: Any, document: object) -> Iterator[tuple[str, Any, object
             yield from ((field.names[0], field.annotation, document.get(field.names[0], MISSING)) for field in given)
 
 
-def _of_pydantic(error: Mapping[str, Any], document: object, path: tuple[str, ...]) -> Mismatch:
-    is_missing = error["type"] == "missing"
-    for number, part in enumerate(error["loc"], 1):
-        if number == 1 and isinstance(document, dict) and part not in document:  # A `BaseSettings` may ignore the case of names.
-            part = next((name for name in document if not is_missing and name.lower() == str(part).lower()), part)
-        # Skip the list indexes, union tags and union member names that pydantic puts into `loc`. Keep the names that are in the
-        # document, the name of a missing field, and a top-level name whose value is from elsewhere, such as the environment.
-        if isinstance(document, dict) and (part in document or (is_missing and number == len(error["loc"]))):
-            path, document = (*path, str(part)), document.get(part)
-        elif number == 1 and isinstance(document, dict) and not path:  # For example, a value from the environment.
-            path, document = (str(part),), None
+def _of_pydantic(error: Mapping[str, Any], annotation: Any, document: object, path: tuple[str, ...]) -> Mismatch:
+    is_missing, is_extra = error["type"] == "missing", error["type"] in _EXTRA
+    path = error_path(annotation, document, path, tuple(error["loc"]), is_missing, is_extra)
     if is_missing or error["type"] == "time_delta_parsing":
         return Mismatch(path, IS_MISSING if is_missing else _DURATION)
-    if error["type"] in _EXTRA:
+    if is_extra:
         return Mismatch(path, error["msg"], is_extra=True)
     own_types = get_args(sys.modules["pydantic_core"].core_schema.ErrorType)
     return Mismatch(path, error["msg"], error["type"] in _WITH_VALUE or error["type"] not in own_types)
