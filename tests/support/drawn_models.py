@@ -29,7 +29,6 @@ from pydantic_settings import BaseSettings
 from hraft import InvalidSettings
 from hraft.cli.store.key_files.formats import read_keys
 from hraft.client.mirrors.settings import SettingsReader
-from hraft.client.mirrors.settings.documents import Document, ModelCache
 from tests.support.mirrored_store import PREFIX, WITH_MODEL, MirroredStore
 
 T = TypeVar("T")
@@ -108,6 +107,8 @@ class Kind(NamedTuple):
     #: The kind of each attribute, for each model of a union.
     members: tuple = ()
     is_mapping: bool = False
+    #: Whether the model, or a model of the union, has `extra="allow"`.
+    allows_extra: bool = False
 
 
 SCALARS = (
@@ -178,7 +179,9 @@ def _kind(draw, is_pydantic, depth):
         union = one.annotation | two.annotation
         if is_tagged and is_pydantic and draw(st.booleans()):
             union = Annotated[union, pydantic.Field(discriminator="type")]
-        return Kind(union | None, lambda: None, members=one.members + two.members)
+        return Kind(
+            union | None, lambda: None, members=one.members + two.members, allows_extra=one.allows_extra or two.allows_extra
+        )
     model = _model(draw, is_pydantic, depth - 1)
     if form == "mapping":
         return Kind(dict[str, model.annotation], dict, members=model.members, is_mapping=True)
@@ -220,7 +223,8 @@ def _model(draw, is_pydantic, depth, tag=None, is_top=False):
     model = model[argument] if "generic" in shape else model
     if "inherited" in shape:
         model = _define(form, is_pydantic, (model,), {}, {}, options, tag)
-    return Kind(model, lambda: None, members=({**kinds, **({"type": tag} if tag else {})},))
+    member = {**kinds, **({"type": tag} if tag else {})}
+    return Kind(model, lambda: None, members=(member,), allows_extra=options.get("extra") == "allow")
 
 
 def _define(form, is_pydantic, bases, fields, namespace, options, tag):
@@ -338,11 +342,32 @@ def _without_unheard(document):
     return {name: _without_unheard(value) for name, value in document.items() if name != "unheard"}
 
 
-def _union_members(model, document):
-    """Return the member that a mirror chooses for each union field of a document."""
-    keys = read_keys(json.dumps(document).encode(), "a.json", None, id)
-    read = Document(ModelCache(), (), {}).read(model, {name.decode(): bytes(value) for name, value in keys.items()})
-    return {key: member for key, (member, _) in read.union_choices.items()}
+def _is_claimed_by_union(kind, path):
+    """Return whether a union without a tag lies above this path, and one of its models could take an unknown name there.
+
+    Only a model with `extra="allow"` or a mapping can take an unknown name. The result depends on the drawn model alone.
+    """
+    if kind.is_mapping:
+        return _is_claimed_by_union(kind._replace(is_mapping=False), path[1:])
+    if len(kind.members) > 1 and "type" not in kind.members[0]:
+        return _takes_unknown_name(kind, path)
+    return any(_is_claimed_by_union(inner, rest) for inner, rest in _fields_along(kind, path))
+
+
+def _takes_unknown_name(kind, path):
+    """Return whether a mapping or a model with `extra="allow"` lies on this path."""
+    if kind.is_mapping or kind.allows_extra:
+        return True
+    return any(_takes_unknown_name(inner, rest) for inner, rest in _fields_along(kind, path))
+
+
+def _fields_along(kind, path):
+    """Yield the kind of each field that a path can begin with, and the rest of the path."""
+    for member in kind.members:
+        for attribute, inner in member.items():
+            for names in _names(attribute):
+                if isinstance(inner, Kind) and path[: len(names)] == names:
+                    yield inner, path[len(names) :]
 
 
 def _mirrored(model, document):
@@ -436,7 +461,7 @@ def judge(kind, is_pydantic):
                     continue  # A known limit: below an alias path and an old name, the mirror refuses it like the library.
                 if other is not None and "unheard' to a union" in message:
                     continue  # The unknown key fits another model of a union, and the mirror warns of the consequence.
-                if other is None and _union_members(model, more) != _union_members(model, after):
+                if other is None and _is_claimed_by_union(kind, place[:-1]):
                     continue  # A documented limit: the unknown key selects another model of a union, and the keys are rejected.
                 if other is not None and f"'{PREFIX}{'/'.join(place)}'" in message:
                     continue  # The models of a union read its text differently, and the check says so.
