@@ -9,6 +9,14 @@ Some differences are documented in the manual, such as `false` in a `bool | str`
 may compute other fields from such a value, which then differ too. To tell these follow-on differences from real ones, a third
 instance is built from the file with the documented differences applied. Each difference in value between that instance and the
 one from the keys is an error.
+
+The instances are compared by their values, types and order. A field that has a different value in each instance, such as a random
+default or the current time, is not compared. The names in a table are always strings, so the name `404` in a YAML mapping becomes
+an integer only if the field is a `dict[int, ...]`.
+
+For some files, the library cannot build an instance. The file may use `5m` for a duration, may be an export with names such as
+`db/host`, or may omit required fields whose keys are already in the store. The import then checks only that the keys pass
+validation, and warns that it could not compare the instances.
 """
 
 from __future__ import annotations

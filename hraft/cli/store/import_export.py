@@ -268,7 +268,10 @@ def _print_counts(
 @pass_session
 @offline
 def export_keys(session: Session, prefix: str, kind: str, revision: int | None, backup: str | None) -> None:
-    """Write keys and their values to stdout, for `hraft import`. The keys are normally all read at the same revision.
+    """Write keys and their values to stdout, for `hraft import`.
+
+    All keys are read at the same revision. Only nodes of hraft 0.2 cannot do that, and the command then warns if the store has
+    changed during the export.
 
     Keys that expire, such as locks, are left out. To save a whole cluster, use `hraft backup`.
 

@@ -1,8 +1,8 @@
 """Selects and builds the tables (mappings in the file) that `hraft import --model` stores as JSON in one key.
 
-Normally each entry of a table gets its own key, which can lose information. If the table's annotation gives no types, as in
+Storing each entry of a table in its own key can lose information. If the table's annotation gives no types, as in
 `dict[str, Any]`, a mirror reads every entry as a string. A mirror also reads separate keys in byte order, not in the file's
-order. A JSON object keeps both the types and the order.
+order. A JSON object keeps both the types and the order. An `OrderedDict` that the store already has as JSON also stays in one key.
 
 Nested models keep separate keys, because JSON would replace their default instance.
 """

@@ -1,4 +1,9 @@
-"""Implements `hraft import --model`: loads an application's settings class, and reports the keys that fail validation."""
+"""Implements `hraft import --model`: loads an application's settings class, and reports the keys that fail validation.
+
+The check covers all keys that would be below the prefix after the import, including keys that are in the store but not in the
+file. The model needs no fields for job checkpoints (the keys `JOB/once`), or for keys that expire, such as locks. A file is
+rejected if a key that stays in the store would hide one of its values.
+"""
 
 from __future__ import annotations
 

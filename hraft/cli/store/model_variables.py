@@ -1,6 +1,7 @@
 """Converts the lines of an .env file into keys for a settings model, for `hraft import --model`.
 
-For a pydantic `BaseSettings`, each line is passed to the model's own settings sources to find out which field it sets.
+For a pydantic `BaseSettings`, each line is passed to the model's own settings sources to find out which field it sets. So the
+model's options apply, such as `env_prefix`. Each line that a mirror would interpret differently gets a warning.
 """
 
 from __future__ import annotations

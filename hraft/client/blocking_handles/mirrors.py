@@ -1,6 +1,7 @@
 """The mirrors of `BlockingClient`: local copies of the keys below a prefix.
 
-Normally, a background thread loads the keys and keeps them up to date. The first read waits until they are loaded.
+A background thread loads the keys and keeps them up to date, except where uWSGI allows no thread (see `BlockingSlot`). The first
+read waits until the keys are loaded.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ _POLL_TIMEOUT_SECONDS, _POLL_RETRY_SECONDS = 1.0, 10.0
 class BlockingSlot(SynchronizerSlot[F], ForkAware):
     """Holds the `Synchronizer` that keeps a blocking mirror up to date, starts it, and makes reads wait for its first content.
 
-    The synchronizer normally runs in a background thread. Where uWSGI allows no thread, reads poll instead: they load the keys in
+    The synchronizer runs in a background thread. Where uWSGI allows no thread, reads poll instead: they load the keys in
     the calling thread. After a fork, the child gets a new synchronizer, which begins with the parent's content.
     """
 
@@ -126,7 +127,7 @@ class BlockingSlot(SynchronizerSlot[F], ForkAware):
     def _move(self) -> None:
         """Reset the mirror when the pytest plugin switches clients to another node (see `isolation.Movable`).
 
-        Normally the mirror then loads on its next read. A mirror with `on_change` that outlives single tests starts at once,
+        The mirror then loads on its next read. But a mirror with `on_change` that outlives single tests starts at once,
         because the application waits for its changes.
         """
         synchronizer = self.renew()
@@ -343,7 +344,7 @@ class BlockingMirror(_BlockingMirror[Synchronizer], KeysHandle):
 
     Until the mirror has loaded, reads wait. The wait is limited by the client's deadline or by `start_timeout_seconds`, whichever
     is shorter. Loading a cache file can add a few seconds. If the mirror is still not loaded after this time, further reads
-    normally raise Unavailable at once.
+    raise Unavailable at once. Only `sync` and `with` wait again, and so does a mirror that polls under uWSGI when it retries.
 
     After a fork, the child process begins with its parent's content. A mirror without a `with` block keeps updating in every
     child. A mirror with a `with` block updates only in children that read it.

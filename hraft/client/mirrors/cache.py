@@ -8,7 +8,7 @@ read finds a different cluster or a lower revision, the state in the file is obs
 A writer locks `PATH.lock` (with `lockf`, or `_locking` on Windows), reads `PATH`, writes and syncs `PATH.new`, and renames
 `PATH.new` to `PATH`. All three files have mode 0600. After a power cut, `PATH` has either the old or the new content. If a killed
 writer has left a `PATH.new`, the next writer removes it. Readers take no lock. A writer replaces a file that is damaged, or that
-has another prefix or format.
+has another prefix or format. A mirror does not start from such a file, or from one whose keys fail the model's validation.
 """
 
 from __future__ import annotations

@@ -190,7 +190,8 @@ class TypedMirror(_AsyncMirror[TypedSynchronizer[T]], SettingsHandle[T]):
 
     If the keys in the store fail the model's validation, `value` keeps the last valid state. When the keys are valid again,
     `on_change` receives the net changes since that state. If changes arrive faster than the mirror can process them, it skips
-    ahead, normally to the latest valid state that it has received.
+    ahead to the latest valid state that it has received. If the newest state is invalid, the mirror tries at most eight of the
+    skipped states, so it can miss a valid one.
     """
 
     def __init__(

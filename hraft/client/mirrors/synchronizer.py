@@ -52,7 +52,7 @@ CACHE_START_SECONDS = 3.0
 _GUARD_SECONDS = 2.0
 #: How long `close` of a blocking mirror waits for the final write of the cache file.
 _LAST_WRITE_SECONDS = 10.0
-#: When a watch connects, the mirror normally compares its keys with the store, in case the node was restarted with older data. It
+#: When a watch connects, the mirror compares its keys with the store, in case the node was restarted with older data. It
 #: skips the comparison if the watch first connects within this time after the keys were read, because no node restarts so fast.
 _CONTINUED_SECONDS = 0.2
 #: Replaces `_CONTINUED_SECONDS` if no request attempt of the client has failed since the keys were read. It is longer because TLS
@@ -62,8 +62,8 @@ _CONTINUED_WITHOUT_FAILURE_SECONDS = 5.0
 #: The delay before a mirror restarts its background task after a cancellation. An event loop that is shutting down cancels all
 #: tasks, and the delay keeps it from getting a new task.
 _RESTART_SECONDS = 1.0
-#: If a mirror has more keys than this, `sync` normally fetches the store's revision first, and only reads the keys if the mirror
-#: is not up to date.
+#: If a mirror has more keys than this, `sync` fetches the store's revision first, and only reads the keys if the mirror is not up
+#: to date. A mirror that has not read its keys from a node yet always reads them.
 _FEW_KEYS_COUNT = 100
 NOT_BEGUN = "the mirror has not been started: use it within `async with client.mirror(...) as ...:`"
 
@@ -137,7 +137,8 @@ class Synchronizer:
         #: if any. A later success does not clear it.
         self.refusal: ClientError | None = None
         #: Protects the copy of the keys, which `sync` changes from another thread. Nothing is awaited while this lock is held. A
-        #: blocking mirror normally holds it outside the main thread, so that no signal handler interrupts an update.
+        #: blocking mirror holds it outside the main thread, so that no signal handler interrupts an update, unless the mirror
+        #: cannot start a thread.
         self._guard = Lock()
         self.cache = (
             None if cache is None else Cache(self.scope, cache, self._prefix, self._state_for_cache, self._fetch_position)

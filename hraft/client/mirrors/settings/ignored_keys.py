@@ -1,4 +1,9 @@
-"""Finds the keys that have no effect on the settings, and writes the warnings that a mirror logs about them."""
+"""Finds the keys that have no effect on the settings, and writes the warnings that a mirror logs about them.
+
+A mirror logs each key that the model does not read, and each key that another key hides, once. If many keys are ignored, they
+share one line that lists the first 100. If more than 32 keys have no field, and a validator reads some of them, the others may
+not be reported (see `Conversion.read_among`). Unknown names inside the JSON of a key are reported only by `SettingsReader.check`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,10 @@
 """Inspects the fields of dataclasses, msgspec Structs and pydantic models, and calls their libraries to validate documents.
 
 pydantic is never imported here. It is used only if the application has imported it.
+
+In a pydantic model, an annotation that is not a field, such as a `ClassVar`, may use a name that is imported only under
+`TYPE_CHECKING`. In a Struct, and in a plain dataclass outside a pydantic model, such a name raises NameError, because msgspec
+evaluates all annotations.
 """
 
 from __future__ import annotations
@@ -232,7 +236,15 @@ def alias_tables(model: Any) -> tuple[Field, ...]:
     field `timeout: timedelta`. So the key `db/timeout` is parsed by its declared type, as in a nested model.
 
     A field is skipped if it has application code, such as a field validator, that gets its raw input, because that code may
-    accept types other than the annotation. The keys of such a field are treated as undeclared (see `UndeclaredEntry`).
+    accept types other than the annotation. The keys of such a field are treated as undeclared (see `UndeclaredEntry`), so a
+    "before" validator receives the value parsed as JSON.
+
+    A field is also skipped if it holds a nested model that, at any depth, has another `AliasPath`, a dataclass field with an
+    alias, or code that gets unvalidated input (see `may_rename`). A mirror then rejects a text such as `[1]` for a `str` field of
+    that model, and `hraft import --model` can refuse a valid file. An application avoids this by declaring the outer table as a
+    model.
+
+    If an alias path points into a table that belongs to a real field, the key is parsed according to that field.
     """
     declared = {name for field in fields_of(model) for name in field.names}
     tables: dict[str, list[tuple[AliasPath, Any]]] = {}

@@ -1,4 +1,14 @@
-"""Keys that match no declared field. They are normally passed to the model anyway, because its code or an alias may read them."""
+"""Keys that match no declared field. They are passed to the model anyway, because its code or an alias may read them.
+
+`Document._offer` leaves a few of these keys out, such as those that the model is known to reject.
+
+A JSON number, boolean, null, list or object arrives as the parsed value, and any other value as a string. So `false` becomes
+False, but `off` remains a string.
+
+A model with `extra="allow"` receives its extra values as strings, even if they are valid JSON, and a nested table is flattened
+into names such as `tls/verify`. There is one exception. If a validator or an `AliasPath` fills a field from a key with a
+different name, each extra value that is a JSON number, boolean, null or list arrives as the parsed value.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,16 @@
 """Parses the value of one key according to its field's annotation: `on` is True for a `bool`, and a string for a `str`.
 
 Text that cannot be parsed stays a string. msgspec or pydantic then either accepts it or reports the error.
+
+The annotation also decides what a pydantic "before" validator receives: `30` is a string for a `timedelta`, and `640` is an
+integer for an `int`. If the annotation leaves the type open, the field and its validators get:
+
+- a string for `bool | str`, `int | str` and `Any`, and for `str` even if the imported file had a number or a boolean;
+- the list or the model for `list[str] | str` and `Db | str`, if the value is JSON for that list or object;
+- the JSON types for a `dict[str, Any]` that is stored in one key, where dates are strings.
+
+With separate keys, each entry of a `dict[str, Any]` is a string, and a nested table is flattened into names such as `tls/verify`.
+Fields with an `AliasPath` have other rules (see `alias_tables` and `_Place.is_below_alias_path`).
 """
 
 from __future__ import annotations
