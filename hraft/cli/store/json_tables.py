@@ -2,7 +2,8 @@
 
 Storing each entry of a table in its own key can lose information. If the table's annotation gives no types, as in
 `dict[str, Any]`, a mirror reads every entry as a string. A mirror also reads separate keys in byte order, not in the file's
-order. A JSON object keeps both the types and the order. An `OrderedDict` that the store already has as JSON also stays in one key.
+order. A JSON object keeps both the types and the order. An `OrderedDict` that the store already has as JSON also stays in
+one key.
 
 Nested models keep separate keys, because JSON would replace their default instance.
 """
