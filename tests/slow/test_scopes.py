@@ -1,6 +1,7 @@
 """Each kind of waiter meets each event at each of its requests."""
 
 from itertools import count
+from weakref import ref
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -135,3 +136,15 @@ def test_closing_ends_a_thousand_waiting_writes_at_once():
         Deferred.fromCoroutine(client.put("a", "1")).addErrback(lambda failure: errors.append(failure.type))
     outcome_of(cluster, client.close(), 0)
     assert [Closed] * 1000 == errors
+
+
+def test_a_watch_that_is_collected_after_its_client_was_closed_schedules_nothing():
+    cluster, scheduled = FakeCluster(1), []
+    client = client_of(cluster)
+    client._caller.driver.call_from_finalizer = scheduled.append
+    watch = client.watch("a")
+    reference = ref(watch)
+    outcome_of(cluster, client.close(), 0)
+    del watch
+    assert reference() is None
+    assert [] == scheduled

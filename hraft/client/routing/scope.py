@@ -176,7 +176,8 @@ class Scope:
         process_id = os.getpid()
 
         def owner_dropped(_: object) -> None:
-            if process_id == os.getpid():
+            # `end` removes this callback, but the end of an ancestor does not. A closed client must schedule no more work.
+            if process_id == os.getpid() and self.reason is None:
                 self.driver.call_from_finalizer(partial(self.end, DROPPED))
 
         self._owners += (ref(owner, owner_dropped),)
