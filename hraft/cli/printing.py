@@ -191,6 +191,12 @@ def shortened(data: bytes) -> str:
     return text if len(text) <= _VALUE_CHARACTERS_COUNT else text[: _VALUE_CHARACTERS_COUNT - 1] + "…"
 
 
+def counted(count: int, noun: str, number_format: str = "") -> str:
+    """Format a count with the singular or the plural of a regular noun: `1 key`, `2 keys`."""
+    ending = "" if count == 1 else "s"
+    return f"{count:{number_format}} {noun}{ending}"
+
+
 def mebibytes(size_bytes: float) -> str:
     """Format a size in MiB or GiB."""
     return f"{size_bytes / 2**30:.1f} GiB" if size_bytes >= 2**30 else f"{size_bytes / 2**20:.0f} MiB"

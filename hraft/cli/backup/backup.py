@@ -17,7 +17,7 @@ from hraft.cli.backup.backup_reading import is_stream, seekable
 from hraft.cli.backup.data_directory import has_store, held, read_store
 from hraft.cli.backup.recovery import planned_recovery
 from hraft.cli.backup.recovery import restore as restored_from
-from hraft.cli.printing import output, print_error
+from hraft.cli.printing import counted, output, print_error
 from hraft.cli.session import Session, is_without_leader, offline, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import Unavailable
@@ -175,8 +175,8 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
     }
     if made.users_count:
         print_error(
-            f"hraft: the backup has {made.users_count} users, with their tokens, passwords and permissions of that time: "
-            "revoke again any access that was revoked after the backup (`hraft users list`), or use --no-users"
+            f"hraft: the backup has {counted(made.users_count, 'user')}, with the tokens, passwords and permissions "
+            "of that time: revoke again any access that was revoked after the backup (`hraft users list`), or use --no-users"
         )
     old_addresses = made.snapshot.configuration.members.values()
     if node_id is None and _is_local(raddr) and not all(map(_is_local, old_addresses)):
@@ -188,8 +188,8 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
         session.printing.document(told)
         return
     session.printing.line(
-        f"{directory}: created cluster {made.cluster_id} with node {node_id or raddr}, {made.keys_count} keys at revision "
-        f"{made.revision}, from a backup of cluster {made.backup_cluster_id}"
+        f"{directory}: created cluster {made.cluster_id} with node {node_id or raddr}, {counted(made.keys_count, 'key')} "
+        f"at revision {made.revision}, from a backup of cluster {made.backup_cluster_id}"
     )
 
 

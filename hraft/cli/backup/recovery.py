@@ -22,6 +22,7 @@ from hraft.cli.backup.data_directory import (
     shown_entry,
     state_at,
 )
+from hraft.cli.printing import counted
 from hraft.errors import DirectoryUnusable, FormatUnknown, LogCorrupted
 from hraft.kv.store import KeyValueStore
 from hraft.net.addresses import parse_advertised
@@ -209,7 +210,7 @@ class Recovery:
         damage = f"; its log is damaged, and everything after the damage is ignored: {damage}" if damage else ""
         missing = "; the log entries after a gap are ignored" if contents.gap else ""
         missing += f"; later entries are lost, because {contents.lost_end}" if contents.lost_end else ""
-        keys = f"{state.store.count()} keys, revision {state.store.revision}"
+        keys = f"{counted(state.store.count(), 'key')}, revision {state.store.revision}"
         if self.is_application:
             keys = "with the state machine of an application"
         has = f"up to entry {state.last.index} of term {state.last.term}, {keys}"

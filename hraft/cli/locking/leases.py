@@ -8,7 +8,7 @@ import click
 
 from hraft.cli.duration_options import WholeSeconds
 from hraft.cli.lease_ids import LeaseId
-from hraft.cli.printing import field, shown
+from hraft.cli.printing import counted, field, shown
 from hraft.cli.session import Session, pass_session
 from hraft.client.calls import calls_of
 from hraft.client.client import Client
@@ -106,7 +106,7 @@ def revoke(session: Session, lease: int) -> None:
     if session.printing.is_json:
         session.printing.document({"deleted": result.deleted_count, "revision": result.revision})
     elif session.printing.is_terminal:
-        session.printing.line(f"deleted {result.deleted_count} keys")
+        session.printing.line(f"deleted {counted(result.deleted_count, 'key')}")
 
 
 def _print_times(session: Session, times: Any) -> None:

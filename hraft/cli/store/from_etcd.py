@@ -16,7 +16,7 @@ from itertools import groupby
 import click
 
 from hraft import limits
-from hraft.cli.printing import print_error
+from hraft.cli.printing import counted, print_error
 from hraft.cli.session import Session, pass_session
 from hraft.cli.store.bulk_write import Tally, batches, check_permissions, check_sizes, reporting, write_batch
 from hraft.cli.store.etcd_source import Contents, Etcd, Pair, driver_for, url_of
@@ -254,4 +254,4 @@ def import_etcd(session: Session, url: str, etcd_cacert: str | None, etcd_cert: 
     if session.printing.is_json:
         session.printing.document({"keys": keys_count, "leases": leases_count})
     else:
-        session.printing.line(f"copied {keys_count} keys and {leases_count} leases")
+        session.printing.line(f"copied {counted(keys_count, 'key')} and {counted(leases_count, 'lease')}")

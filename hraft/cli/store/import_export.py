@@ -9,7 +9,7 @@ from typing import IO, TYPE_CHECKING
 
 import click
 
-from hraft.cli.printing import field, shortened, shown
+from hraft.cli.printing import counted, field, shortened, shown
 from hraft.cli.session import Session, bytes_of, offline, pass_session
 from hraft.cli.store.bulk_write import changes_of, check_sizes, first_with_value, write_keys
 from hraft.cli.store.checkpoints import report_checkpoints, without_stale_checkpoints
@@ -243,7 +243,7 @@ def _print_counts(
     session: Session, changed_count: int, unchanged_count: int, deleted_count: int | None, is_dry_run: bool
 ) -> None:
     counts = {"changed": changed_count, "unchanged": unchanged_count}
-    line = f"{changed_count} keys {'would change' if is_dry_run else 'changed'}, {unchanged_count} unchanged"
+    line = f"{counted(changed_count, 'key')} {'would change' if is_dry_run else 'changed'}, {unchanged_count} unchanged"
     if deleted_count is not None:
         counts["deleted"] = deleted_count
         line += f", {deleted_count} {'would be deleted' if is_dry_run else 'deleted'}"

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from hraft import limits
+from hraft.cli.printing import counted
 from hraft.cli.session import Session
 from hraft.cli.store.bulk_write import (
     OnChange,
@@ -86,7 +87,8 @@ class PrefixImport:
         ]
         if leased := [pair.key for pair in pairs if pair.lease is not None and pair.key in self._values]:
             self._warn(
-                f"the file overwrites {len(leased):,} keys with a lease, which will no longer expire, such as {quoted(leased[0])}"
+                f"the file overwrites {counted(len(leased), 'key', ',')} with a lease, which will no longer expire, "
+                f"such as {quoted(leased[0])}"
             )
         others = [pair for pair in pairs if pair.key not in self._values]
         marks = [pair.key for pair in others if pair.lease is None and is_checkpoint(pair.key, pair.value)]

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import click
 
-from hraft.cli.printing import field, field_bytes, shown
+from hraft.cli.printing import counted, field, field_bytes, shown
 from hraft.cli.session import Session, bytes_of, pass_session
 from hraft.cli.store.keys import level_option
 from hraft.client.client import Client
@@ -52,7 +52,7 @@ def largest_prefixes(session: Session, prefix: str, limit: int, level: str) -> N
     if printing.is_terminal:
         size_bytes, keys_count = sum(group.size_bytes for group in groups), sum(group.keys_count for group in groups)
         more = f"; {len(groups) - limit:,} of {len(groups):,} rows left out" if len(groups) > limit else ""
-        printing.line(f"total: {size_bytes:,} bytes, {keys_count:,} keys{more}")
+        printing.line(f"total: {counted(size_bytes, 'byte', ',')}, {counted(keys_count, 'key', ',')}{more}")
 
 
 async def _read(client: Client, prefix: bytes, level: str) -> list[Group]:

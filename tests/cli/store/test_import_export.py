@@ -28,7 +28,7 @@ def test_import_batches_writes_and_skips_unchanged_keys() -> None:
     revision = node.revision
     assert {"changed": 0, "unchanged": 101} == json.loads(node.imports(pairs, is_json=True)[1])
     assert revision == node.revision
-    assert "1 keys changed, 0 unchanged\n" == node.imports({"a": "1"}, "--prefix", "new/")[1]
+    assert "1 key changed, 0 unchanged\n" == node.imports({"a": "1"}, "--prefix", "new/")[1]
     assert 1 == node.count("new/a")
 
 

@@ -48,9 +48,9 @@ def test_the_keys_of_an_earlier_import_are_replaced_at_one_revision(node):
     assert "'options/tls/verify' has no value" in node.imports(FILE, "--prefix", "p/")[0].stderr
     node.set({"p/options/own": "stays"})
     revision = node.revision
-    assert "1 keys would change, 0 unchanged, 2 would be deleted" in node.imports(FILE, *WITH_MODEL, "--dry-run")[1]
+    assert "1 key would change, 0 unchanged, 2 would be deleted" in node.imports(FILE, *WITH_MODEL, "--dry-run")[1]
     result, out = node.imports(FILE, *WITH_MODEL)
-    assert ("1 keys changed, 0 unchanged, 2 deleted\n", revision + 1) == (out, node.revision)
+    assert ("1 key changed, 0 unchanged, 2 deleted\n", revision + 1) == (out, node.revision)
     assert "warning" not in result.stderr
     assert {"p/options": TABLE, "p/options/own": "stays"} == node.values("p/")
     assert "0 keys changed, 1 unchanged\n" == node.imports(FILE, *WITH_MODEL)[1]

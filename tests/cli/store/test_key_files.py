@@ -121,7 +121,7 @@ def test_exports_of_consul_and_etcd() -> None:
         b'{"key":"Yw==","value":"MQ==","lease":7587848875864394502}],"more":true,"count":4}'
     )
     assert {"a": b"\xff", "b": b""} == read(etcd, "<stdin>", warnings=warnings)
-    for part, warning in zip(("flags of 1 keys", "only 3 of 4 keys", "left out, such as 'c'"), warnings, strict=True):
+    for part, warning in zip(("flags of 1 key", "only 3 of 4 keys", "left out, such as 'c'"), warnings, strict=True):
         assert part in warning
 
 

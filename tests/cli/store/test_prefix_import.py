@@ -68,14 +68,14 @@ def test_puts_and_deletions_are_one_revision_and_spare_locks_and_other_prefixes(
     node.set({"p/same": "1", "p/old": "1", "p2/a": "1"})
     lock(node)
     revision = node.revision
-    assert "1 keys changed, 1 unchanged, 1 deleted\n" == node.imports({"same": 1, "new": 2}, *PRUNE)[1]
+    assert "1 key changed, 1 unchanged, 1 deleted\n" == node.imports({"same": 1, "new": 2}, *PRUNE)[1]
     assert {"p/same": "1", "p/new": "2", "p/lock": "held", "p2/a": "1"} == node.values("p")
     assert revision + 1 == node.revision
 
 
 def test_a_dry_run_lists_deletions_without_their_values(node):
     node.set({"p/old": "SECRET"})
-    lines = ["new\tp/a\t1", "deleted\tp/old\t", "1 keys would change, 0 unchanged, 1 would be deleted"]
+    lines = ["new\tp/a\t1", "deleted\tp/old\t", "1 key would change, 0 unchanged, 1 would be deleted"]
     assert lines == node.imports({"a": 1}, *PRUNE, "--dry-run")[1].splitlines()
     documents = list(map(json.loads, node.imports({}, *PRUNE, "--dry-run", is_json=True)[1].splitlines()))
     assert [{"change": "deleted", "key": "p/old"}, {"changed": 0, "unchanged": 0, "deleted": 1}] == documents
@@ -136,7 +136,7 @@ def test_findings_as_json(node):
 def test_the_file_is_laid_over_the_store_and_locks_need_no_field(node):
     node.set({"p/name": "shop", "p/page_size": "wrong"})
     lock(node)
-    assert "1 keys changed, 0 unchanged\n" == node.imports({"page_size": 5}, *MODEL)[1]
+    assert "1 key changed, 0 unchanged\n" == node.imports({"page_size": 5}, *MODEL)[1]
 
 
 def test_pruned_keys_are_not_checked_but_a_field_that_expires_is(node):
@@ -149,7 +149,7 @@ def test_pruned_keys_are_not_checked_but_a_field_that_expires_is(node):
 def test_a_model_can_be_of_the_whole_store(node):
     for key in ("web/a", "shared/a", "other/a"):
         node.change("DELETE", f"/key/{key}")
-    assert "1 keys changed, 0 unchanged\n" == node.imports({"name": "a"}, *MODEL[2:])[1]
+    assert "1 key changed, 0 unchanged\n" == node.imports({"name": "a"}, *MODEL[2:])[1]
 
 
 def test_a_doubt_is_one_warning(node):
@@ -210,7 +210,7 @@ def test_a_change_after_the_check_is_checked_before_anything_is_written(node, ch
 
 def test_the_import_is_repeated_after_a_harmless_change(node):
     node.before = {2: lambda: lock(node)}
-    assert "1 keys changed, 0 unchanged\n" == node.imports({"name": "a"}, *MODEL)[1]
+    assert "1 key changed, 0 unchanged\n" == node.imports({"name": "a"}, *MODEL)[1]
     assert 1 == node.count("p/name")
 
 
@@ -239,7 +239,7 @@ def test_a_wrong_key_between_the_parts_is_reported(node):
 def test_a_prefix_can_have_more_keys_than_a_transaction_compares(node, monkeypatch):
     monkeypatch.setattr(limits, "TRANSACTION_KEYS_COUNT", 20)
     node.set(numbered(21, "p/limits/"))
-    assert "1 keys changed, 0 unchanged\n" == node.imports({"name": "a"}, *MODEL)[1]
+    assert "1 key changed, 0 unchanged\n" == node.imports({"name": "a"}, *MODEL)[1]
 
 
 # --- the class --------------------------------------------------------------------------------------

@@ -180,7 +180,7 @@ def test_o15_users_of_a_backup(cluster: ProcessCluster) -> None:
     for options, status in (("", 404), ("--no-users", 401)):
         node = cluster.node(*PATIENT, *protected.options)
         done = protected.shell.run(f"hraft restore {backup} {node.directory} --raddr {node.raft_address} {options}")
-        assert (0, status == 404) == (done.returncode, "the backup has 1 users" in done.stderr), done.stderr
+        assert (0, status == 404) == (done.returncode, "the backup has 1 user," in done.stderr), done.stderr
         assert (status == 404) == ("tokens, passwords and permissions" in done.stderr)
         node.start().wait_until_started()
         assert status == login(node, "ada")

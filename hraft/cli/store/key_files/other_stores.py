@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from hraft.cli.printing import counted
 from hraft.cli.store.key_files.entries import ConsulValue, Entry, EtcdValue, Incomplete, Omitted, Warn, quoted
 
 
@@ -38,7 +39,7 @@ def read_consul(found: list[Any], warn: Warn) -> Iterator[Entry]:
             f'the list is not that of `consul kv export` ({error}); write an object, such as {{"colour": "blue"}}'
         ) from error
     if flagged := [pair.key for pair in pairs if pair.flags]:
-        warn(f"the flags of {len(flagged)} keys are left out, such as those of {quoted(flagged[0])}")
+        warn(f"the flags of {counted(len(flagged), 'key')} are left out, such as those of {quoted(flagged[0])}")
     for number, pair in enumerate(pairs, 1):
         yield pair.key.encode(), ConsulValue(pair.value), f"item {number}"
 
@@ -91,7 +92,8 @@ def read_etcd(text: str, warn: Warn) -> Iterator[Entry]:
     if found.count > len(found.kvs):
         warn(Incomplete(f"it has only {len(found.kvs)} of {found.count} keys; run `etcdctl get` without --limit to get all"))
     if expiring := [pair.key for pair in found.kvs if pair.lease]:
-        warn(f"{len(expiring)} keys with a lease are left out, such as {quoted(expiring[0])}; `hraft import-etcd` copies them")
+        keys = counted(len(expiring), "key")
+        warn(f"{keys} with a lease will be left out, such as {quoted(expiring[0])}; `hraft import-etcd` copies such keys")
     for number, pair in enumerate(found.kvs, 1):
         if not pair.lease:
             yield pair.key, EtcdValue(pair.value) if has_values else Omitted(), f"item {number}"
