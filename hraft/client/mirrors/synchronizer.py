@@ -157,7 +157,10 @@ class Synchronizer:
 
     @property
     def age_seconds(self) -> float:
-        """The seconds since a node last confirmed that the mirror is current. If no keys change, this happens every 15 s."""
+        """The seconds since a node last confirmed that the mirror is current. If no keys change, this happens every 15 s.
+
+        After a start from a cache file, the age is infinite until a node responds if the system clock has been set back.
+        """
         return self._driver.seconds() - self.last_confirmed_at
 
     @property
