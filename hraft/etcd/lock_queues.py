@@ -289,7 +289,10 @@ class LockQueues:
             raise EtcdError(UNKNOWN, "mutex: session is expired")
 
     async def _leave(self, name: bytes, key: bytes, own: Record) -> None:
-        """Delete the key of a failed call, unless another call with the same lease may hold the lock through that key."""
+        """Delete the key of a failed call, unless another call with the same lease may hold the lock through that key.
+
+        If the cluster has no leader, the key is deleted as soon as a leader is elected.
+        """
         deletion: DeleteRange | Transaction = DeleteRange(key, None)
         # If the version is above 1, an earlier call created the key, and that call may hold the lock if the key is the oldest in
         # the queue. In that case, delete the key only if an older key exists.

@@ -80,7 +80,10 @@ def use_monotonic_time(reactor: Any) -> None:
 
 
 def files_count(reactor: Any) -> int:
-    """Return how many file descriptors this process can use, given both its own limit and that of the reactor."""
+    """Return how many file descriptors this process can use, given both its own limit and that of the reactor.
+
+    Twisted's `select` reactor, the default on Windows and macOS, supports at most 1,024, regardless of the process's limit.
+    """
     return min(open_files_limit(), _SELECT_FILES_COUNT if isinstance(reactor, SelectReactor) else sys.maxsize)
 
 

@@ -12,7 +12,8 @@ A member reports whether it is serving clients, both in its response to the sigh
 either report tells a restarted node that its cluster is already serving. A claim counts for this only if it comes from a voter.
 
 When a pause ends, the other cluster has disappeared, but its directories may have the only copy of some writes. So each member
-remembers the addresses of that cluster, and reports them in its claim until members of its own cluster respond there.
+remembers the addresses of that cluster, and reports them in its claim until members of its own cluster respond there, or until it
+restarts. During that time, `hraft doctor` reports that a split brain has ended.
 
 A node acts only on addresses from the members' command lines, so a request from an outsider cannot stop it.
 """
