@@ -82,6 +82,22 @@ def test_a_lost_revision_check_leaves_no_write_in_doubt(network):
     assert_split_brain(network.run(client.put("a", "1")))
 
 
+def test_a_write_that_cannot_be_retried_outlasts_a_revision_check_without_a_response(network):
+    """The restored cluster has rejected the write, and the check is only a read."""
+    client = writer(network, idempotent=False, deadline_seconds=5)
+    network.place(None, RESTORED, RESTORED)
+    checks = []
+
+    def hang_first_check(received):
+        if "hraft-revision-check" in received.raw_query:
+            checks.append(received)
+        return network.hang(received) if checks == [received] else None
+
+    network.faults.extend([hang_first_check] * 10)
+    assert 1 == network.run(client.increment("counter"), 5)
+    assert 2 == len(checks)
+
+
 def test_a_write_in_progress_is_not_retried_in_the_cluster_that_the_client_has_left(network):
     network.place(None, OLD, None)
     client = writer(network)
