@@ -11,6 +11,7 @@ def test_each_option_can_be_drawn(signature):
     assert [] == [name for name in SIGNATURES[signature] if name not in VALUES]
 
 
+@pytest.mark.timeout(1200)  # It needs minutes of CPU time, and shares the processors with other tests.
 def test_a_key_changes_the_value_as_in_the_library_or_is_named():
     counts = []
 
