@@ -659,7 +659,8 @@ def reads_are_confirmed_together(node, size):
         node.answered(readers)
 
 
-@row("HTTP_CONNECTIONS_COUNT", 200, 20_000)
+# Applying the puts, sending their responses, and reading new connections can all fill their shares in the same turn.
+@row("HTTP_CONNECTIONS_COUNT", 200, 20_000, turn_seconds=0.07)
 def grpc_clients_arrive(node, size):
     with node.counting():
         clients = node.grpc(size)
