@@ -49,9 +49,13 @@ def error_path(annotation: Any, document: object, path: Path, location: AliasPat
     the error reports a missing field, and `is_extra` if it reports a name without a field.
     """
     kinds, rest = alternatives(annotation), location
+    may_be_tag = _is_union(kinds)
     while rest and isinstance(document, dict):
         name, is_last = str(rest[0]), len(rest) == 1
-        if not (is_extra and is_last) and (step := _field_step(kinds, document, rest, is_missing)):
+        step: _Step | None
+        if may_be_tag and not is_last and name in document.values():
+            step = _Step(1, (), kinds)  # The tag of a union can also be the name of a field, as in `kind="file"` with `file`.
+        elif not (is_extra and is_last) and (step := _field_step(kinds, document, rest, is_missing)):
             kinds = step.kinds
         elif rest[0] in document or (is_missing and is_last):
             kinds = [kind for each in kinds if _is_mapping(each) for kind in alternatives(item_annotation(each))]
@@ -63,7 +67,13 @@ def error_path(annotation: Any, document: object, path: Path, location: AliasPat
         else:  # pydantic also puts union tags and the names of union members into a location.
             step = _Step(1, (), kinds)
         path, document, rest = (*path, *step.names), value_at(document, step.names), rest[step.parts_count :]
+        may_be_tag = bool(step.names) and _is_union(kinds)
     return path
+
+
+def _is_union(kinds: list[Any]) -> bool:
+    """Return whether pydantic puts the tag or the name of a member into the location. It does not for an optional model."""
+    return sum(map(has_fields, kinds)) > 1
 
 
 def _is_mapping(kind: Any) -> bool:
@@ -77,9 +87,18 @@ def _case_variants(table: Mapping[str, object], name: str) -> list[str]:
 def _field_step(kinds: list[Any], table: Mapping[str, object], location: AliasPath, is_missing: bool) -> _Step | None:
     """Return the step to the field with which `location` begins. Return None if the table has no value for such a field."""
     for model, field, reported in _reported_fields(kinds, location):
+        # Keep the reported name wherever it can be trusted. `model` may be the wrong member of a union, and its other aliases
+        # would then lead to the value of another field.
+        is_by_alias = pydantic_config(model).get("loc_by_alias", True)
         if is_missing and reported == location:
-            return _Step(len(reported), names_of(_lookups(field)[0]), [])
-        if names := _stored_names(model, field, table):
+            return _Step(len(reported), names_of(reported if is_by_alias else _lookups(field)[0]), [])
+        may_be_renamed = not is_by_alias or (is_settings(model) and len(_lookups(field)) > 1)
+        names: Path = ()
+        if not may_be_renamed and value_at(table, names_of(reported)) is not MISSING:
+            names = names_of(reported)
+        elif may_be_renamed or is_settings(model):
+            names = _stored_names(model, field, table)
+        if names:
             return _Step(len(reported), names, alternatives(field.annotation))
     return None
 
@@ -108,10 +127,10 @@ def _stored_names(model: Any, field: Field, table: Mapping[str, object]) -> Path
         paths = [(variant, *path[1:]) for path in paths for variant in _case_variants(table, path[0])]
     present = [path for path in dict.fromkeys(paths) if value_at(table, path) is not MISSING]
     plain = [path[0] for path in present if len(path) == 1]
-    if is_settings(model) and len(plain) > 1:
+    if is_settings(model) and plain and len(present) > 1:
         # The preferred name depends on the version of pydantic-settings, so ask it which of the values it passes on.
         arrived = collected(model, {name: name for name in plain})
         passed = [arrived.get(name) for name in field.names]
-        preferred = next((name for name in passed if name in plain), plain[0])
-        present = [path for path in present if len(path) > 1 or path[0] == preferred]
+        preferred = next((name for name in passed if name in plain), None)
+        present = [path for path in present if len(path) > 1 or path[0] == preferred] or present
     return present[0] if present else ()
