@@ -42,3 +42,4 @@ def test_a_key_changes_the_value_as_in_the_library_or_is_named(capsys):
         capsys, f"{len(counts)} models: {same_count} keys were read as by the library, and {named_count} were named in a message"
     )
     assert same_count > len(counts)
+    assert named_count < same_count / 10  # A message must remain the exception.

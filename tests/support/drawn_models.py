@@ -461,7 +461,8 @@ def judge(kind, is_pydantic):
                     continue  # A known limit: below an alias path and an old name, the mirror refuses it like the library.
                 if other is not None and "unheard' to a union" in message:
                     continue  # The unknown key fits another model of a union, and the mirror warns of the consequence.
-                if other is None and _is_claimed_by_union(kind, place[:-1]):
+                names_that_field = f"'{PREFIX}{place[0]}".lower() in message.lower()
+                if other is None and names_that_field and _is_claimed_by_union(kind, place[:-1]):
                     continue  # A documented limit: the unknown key selects another model of a union, and the keys are rejected.
                 if other is not None and f"'{PREFIX}{'/'.join(place)}'" in message:
                     continue  # The models of a union read its text differently, and the check says so.

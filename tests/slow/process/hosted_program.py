@@ -21,6 +21,7 @@ from contextlib import suppress
 
 from pydantic import BaseModel, field_validator
 
+import hraft
 from hraft import AsyncioClient, BlockingClient, LockLost, LockTimeout, OutcomeUnknown, Unavailable
 
 USERS_COUNT, TTL_SECONDS, PATIENCE_SECONDS = 50, 3, 60
@@ -239,6 +240,8 @@ def is_closing_a_file(stack):
 
     Before Python 3.13, such a finalizer discards the exceptions of `close` without calling `sys.unraisablehook`.
     """
+    if sys.version_info >= (3, 13):
+        return False
     return any(frame.name == "close" and frame.filename in (http.client.__file__, socket.__file__) for frame in stack)
 
 
@@ -260,28 +263,34 @@ def celery():
         except SoftTimeLimitExceeded:
             signal.setitimer(signal.ITIMER_REAL, 0)
 
+    discarded = []
+
+    def on_unraisable(report):
+        """Excuse a time limit that Python discards in a finalizer or weakref callback, unless that code belongs to hraft."""
+        folder = os.path.dirname(hraft.__file__) + os.sep
+        is_ours = any(frame.filename.startswith(folder) for frame in traceback.extract_tb(report.exc_traceback))
+        if report.exc_type in (SoftTimeLimitExceeded, TimeLimit) and not is_ours:
+            discarded.append(report.exc_type)
+        else:
+            sys.__unraisablehook__(report)
+
+    sys.unraisablehook = on_unraisable
+
     @app.task(name="checking_task", soft_time_limit=0.2, throws=(SoftTimeLimitExceeded,))
     def checking_task(seed):
         """Work without a second time limit until the soft limit is signalled, and note whether its exception arrives."""
-        signalled_stacks, discarded = [], []
+        signalled_stacks = []
+        discarded.clear()
 
         def on_soft_limit(number, frame):
             signalled_stacks.append(traceback.extract_stack(frame))
             soft_timeout_sighandler(number, frame)
 
-        def on_unraisable(report):
-            if report.exc_type is SoftTimeLimitExceeded:
-                discarded.append(True)
-            else:
-                sys.__unraisablehook__(report)
-
         chance = random.Random(seed)
         try:
-            sys.unraisablehook = on_unraisable
             signal.signal(SIG_SOFT_TIMEOUT, on_soft_limit)
             while not signalled_stacks and not os.path.exists("rest"):
                 work(chance.random(), 1, passing=SoftTimeLimitExceeded, steps=STEPS_WITHOUT_LIMITS)
-            # Python itself discards an exception in a finalizer or a weakref callback, which the client cannot prevent.
             if signalled_stacks and not discarded and not is_closing_a_file(signalled_stacks[0]):
                 note("fault", f"a soft limit was signalled, but has not arrived:\n{''.join(signalled_stacks[0].format())}")
         except SoftTimeLimitExceeded:
