@@ -273,6 +273,7 @@ def test_only_a_file_system_without_directory_syncs_is_tolerated(tmp_path, monke
     assert (code, True) == (result.exit_code, text in result.stderr)
 
 
+@needs_posix
 @needs("shm", os.access("/dev/shm", os.W_OK), "it writes to /dev/shm")
 def test_only_the_owner_can_read_a_backup_in_shared_memory() -> None:
     with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:

@@ -4,6 +4,7 @@ The client uses a real node. One chosen request is sent to a host name instead, 
 """
 
 import asyncio
+import os
 import signal
 import socket
 import ssl
@@ -25,7 +26,7 @@ from hraft.client.recipes import acquisition
 from hraft.client.recipes.lease_keeper import LeaseKeeper
 from tests.support import certificates
 from tests.support.processes import PATIENCE_SECONDS
-from tests.support.requirements import needs_posix
+from tests.support.requirements import needs_posix, require
 
 HOST = "stalled.test"
 HEADERS = b"HTTP/1.1 200 OK\r\nContent-Type: application/x-ndjson\r\nX-Hraft-Revision: 1\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -156,8 +157,16 @@ class Stall:
 
 @pytest.fixture
 def stall(phase, monkeypatch):
+    require("posix", os.name == "posix" or phase != "connect", "it fills a backlog, and watches the calls of `socket.connect`")
     with ExitStack() as stack:
         yield Stall(phase, stack, monkeypatch)
+
+
+@pytest.fixture
+def can_wake_the_driver(kind, phase):
+    """Under Wine, `shutdown` does not wake a thread that waits on the socket. The thread continues at the socket's timeout."""
+    waits_on_socket = kind == "blocking" and phase != "lookup"
+    require("posix", os.name == "posix" or not waits_on_socket, "it wakes a thread by shutting its socket down")
 
 
 async def with_client(kind, program):
@@ -208,6 +217,7 @@ def is_renewal(method, url, headers):
 @PHASES
 @KINDS
 @pytest.mark.parametrize("is_chosen", [is_read, is_write])
+@pytest.mark.usefixtures("can_wake_the_driver")
 @pytest_twisted.ensureDeferred
 async def test_close_ends_a_call(hraft_node, kind, stall, is_chosen):
     async def program(client, driver):
@@ -237,6 +247,7 @@ async def test_close_ends_a_call(hraft_node, kind, stall, is_chosen):
         (is_watch, "timeout", LockTimeout),
     ],
 )
+@pytest.mark.usefixtures("can_wake_the_driver")
 @pytest_twisted.ensureDeferred
 async def test_each_end_of_a_wait_for_a_lock(hraft_node, kind, stall, is_chosen, end, error, monkeypatch):
     async def program(client, driver):
@@ -266,6 +277,7 @@ async def test_each_end_of_a_wait_for_a_lock(hraft_node, kind, stall, is_chosen,
 @PHASES
 @KINDS
 @pytest.mark.parametrize("end", ["close", "release", "lose"])
+@pytest.mark.usefixtures("can_wake_the_driver")
 @pytest_twisted.ensureDeferred
 async def test_a_renewal_in_the_background_ends_with_its_lock(hraft_node, kind, stall, end, monkeypatch):
     async def program(client, driver):
@@ -285,6 +297,7 @@ async def test_a_renewal_in_the_background_ends_with_its_lock(hraft_node, kind, 
 @PHASES
 @KINDS
 @pytest.mark.parametrize("closed", ["client", "watch"])
+@pytest.mark.usefixtures("can_wake_the_driver")
 @pytest_twisted.ensureDeferred
 async def test_close_ends_a_watch(hraft_node, kind, stall, closed):
     async def program(client, driver):
