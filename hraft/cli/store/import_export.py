@@ -173,7 +173,10 @@ def _check_pruned_prefix(prefix: str) -> None:
     if not prefix:
         raise click.UsageError("--prune needs a --prefix, such as web/; without one, it would delete all other keys of the store")
     if not can_be_pruned(prefix):
-        raise click.UsageError(f"--prune would also delete keys such as {prefix + '2/a'!r}; did you mean --prefix {prefix}/?")
+        raise click.UsageError(
+            f"--prune would also delete keys such as {prefix + '2/a'!r}; did you mean --prefix {prefix}/? "
+            f"To set only the key {prefix!r}, leave out --prune"
+        )
 
 
 def _path_of(file: IO[bytes]) -> str | None:

@@ -65,7 +65,8 @@ class EventLog:
     def moved(self, old_cluster: str, new_cluster: str, url: str) -> None:
         """Log that the client has switched to another cluster. Behind a load balancer, that can happen with each request."""
         if self._is_due("moved"):
-            self.write("warning", "this client has left cluster %s, and now uses cluster %s at %s", old_cluster, new_cluster, url)
+            text = "this client has left cluster %s, and now uses cluster %s at %s (these are fingerprints, and not cluster ids)"
+            self.write("warning", text, old_cluster, new_cluster, url)
 
     def watch_resumed(self, old_url: str, url: str, revision: int | None) -> None:
         """Log that a watch has reconnected."""

@@ -40,7 +40,8 @@ def warnings_in(caplog):
 
 
 def move_warning(old, new, number):
-    return f"this client has left cluster {old}, and now uses cluster {new} at http://node{number}:11000"
+    moved = f"this client has left cluster {old}, and now uses cluster {new} at http://node{number}:11000"
+    return f"{moved} (these are fingerprints, and not cluster ids)"
 
 
 # --- the older cluster is refused -------------------------------------------------------------------
@@ -244,6 +245,16 @@ def test_a_move_to_another_cluster_is_logged_at_most_once_a_minute(network, capl
     network.place(OLD, None, None)
     assert OLD == network.name_for(client)
     assert [move_warning(RECOVERED, RESTORED, 0), move_warning(RESTORED, OLD, 0)] == warnings_in(caplog)
+
+
+def test_a_move_is_logged_although_the_restored_cluster_has_first_refused_the_login(network, caplog):
+    client = writer(network)
+    network.place(RESTORED, None, None)
+    network.override(0, 401, "unauthorized")
+    assert isinstance(network.run(client.put("a", "1")), LoginNeeded)
+    network.overrides.clear()
+    assert RESTORED == network.name_for(client)
+    assert [move_warning(RECOVERED, RESTORED, 0)] == [each for each in warnings_in(caplog) if "has left" in each]
 
 
 def test_a_move_before_the_first_write_is_logged(network, caplog):

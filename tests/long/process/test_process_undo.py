@@ -46,13 +46,19 @@ def story(cluster: ProcessCluster) -> None:
     node = cluster.node(*PATIENT, "--auth", f"file:{folder}/users", "--access-log", str(log)).start().wait_until_started()
     url = environment["HRAFT_ENDPOINTS"] = f"http://{node.http_address}"
     credentials = Credentials.of_password("ada", PASSWORD)
-    search, from_history, from_backup, *put_back = steps()
+    search, one_key, from_history, from_backup, *put_back = steps()
 
     with BlockingClient(url, credentials=credentials, deadline_seconds=120) as client:
 
         def bills_are_sent(period: str) -> bool:
             with client.once("web/bills", period, ttl_seconds=600) as is_mine:
                 return is_mine
+
+        green = client.put("web/colour", b"green\n\xff")
+        client.put("web/colour", "oops")
+        shell(one_key.replace("4711", str(green.revision)))
+        assert b"green\n\xff" == client.get("web/colour").value
+        client.delete("web/colour")
 
         for key, value in SETTINGS.items():
             client.put(key, value)
