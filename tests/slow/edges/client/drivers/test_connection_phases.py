@@ -182,6 +182,11 @@ async def with_client(kind, program):
         # An aborted TLS connection stays open until the thread of the stalled server has closed it, too.
         while any(isinstance(each, tcp.Client) for each in reactor.getReaders()):
             await deferLater(reactor, 0.001)
+        # The thread of a stalled lookup still passes its result to the reactor. On asyncio, that takes two iterations.
+        while reactor.getThreadPool().working:
+            await deferLater(reactor, 0.001)
+        for _ in range(3):
+            await deferLater(reactor, 0)
         return
     with ThreadPoolExecutor(1) as thread:  # The thread of the test has Twisted's reactor.
         if kind == "asyncio":
