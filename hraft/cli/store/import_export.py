@@ -175,7 +175,7 @@ def _check_pruned_prefix(prefix: str) -> None:
     if not can_be_pruned(prefix):
         raise click.UsageError(
             f"--prune would also delete keys such as {prefix + '2/a'!r}; did you mean --prefix {prefix}/? "
-            f"To set only the key {prefix!r}, leave out --prune"
+            f"To set only the key {prefix!r}, use `hraft put`"
         )
 
 
