@@ -13,6 +13,7 @@ import click
 from hraft.cli.learning.files import check_page_path, fail, load_student_file, write_page
 from hraft.cli.learning.lab_run import run
 from hraft.cli.learning.terminal import Screen, say
+from hraft.cli.printing import counted
 from hraft.lab.diagnosis import Deviation
 from hraft.lab.failures import CodeError
 from hraft.lab.runner import LabRunner, Step
@@ -163,7 +164,7 @@ def _check_stage(file: StudentFile, number: int, stage: Stage, runs_count: int, 
 def _explain(file: StudentFile, path: str, stage_number: int, result: Result, html: str | None) -> None:
     """Narrate a counterexample, and say how to replay it."""
     steps = [" ".join(step) for step in result.steps or ()]
-    introduction = f"This counterexample has {len(steps)} {'step' if len(steps) == 1 else 'steps'}."
+    introduction = f"This counterexample has {counted(len(steps), 'step')}."
     with silenced(), suppress(WrongStep):
         runner = LabRunner(file, is_folded=True)
         # Play the steps once without output, so that the report can begin with their outcome.

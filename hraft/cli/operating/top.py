@@ -11,7 +11,7 @@ import msgspec
 from twisted.internet.defer import Deferred, DeferredList
 
 from hraft.cli.duration_options import WholeSeconds
-from hraft.cli.printing import print_error, shown
+from hraft.cli.printing import counted, print_error, shown
 from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, pass_session
 from hraft.client.client import Client
@@ -110,7 +110,7 @@ def _rows(merged: dict[str, list[dict[str, Any]]], seconds: int, rows_count: int
 
 
 def _count(nodes: Sequence[object]) -> str:
-    return f"{len(nodes)} node{'' if len(nodes) == 1 else 's'}"
+    return counted(len(nodes), "node")
 
 
 def _of(silent: list[str]) -> str:

@@ -15,7 +15,7 @@ from typing import Final
 from hraft.cli.backup.data_directory import Contents, diagnose_contents, held, read_contents
 from hraft.cli.operating.doctor.findings import Finding, Level
 from hraft.cli.operating.doctor.machines import LOW_DISK_BYTES
-from hraft.cli.printing import mebibytes
+from hraft.cli.printing import counted, mebibytes
 from hraft.errors import DirectoryUnusable, HraftError, format_error
 from hraft.limits import DISK_RESERVE_BYTES, SNAPSHOT_ENTRIES_COUNT
 from hraft.operating_system.files import HAS_MODES, disk_space, user_id
@@ -177,7 +177,7 @@ def _in_short(contents: Contents) -> str:
     size_bytes = sum(segment.size_bytes for segment in contents.segments)
     whose = f"node {contents.identity.node_id} of cluster {contents.identity.cluster_id}"
     count = len(contents.segments)
-    log = f"{len(contents.log.entries)} entries in {count} segment{'' if count == 1 else 's'}, {mebibytes(size_bytes)}"
+    log = f"{len(contents.log.entries)} entries in {counted(count, 'segment')}, {mebibytes(size_bytes)}"
     return f"valid, {whose}: {log}"
 
 
