@@ -5,6 +5,7 @@ directories, a backup, the users, and expected.json with what is stored. The cod
 From 0.2.0 on, the folder also has the output of `hraft export` in each format, for keys that all formats accept.
 The data of 0.6.0 also has the directory of a node that shut down because of split brain, with its `superseded.json`.
 The data of 0.7.0 also has three directories with `restored.json`: an unused restore, a used one, and one that was superseded.
+So does the data of 0.8.0. That folder also has `lab-data`, which `hraft lab run` wrote in two runs of a single node.
 
 The tests in `tests/slow/upgrades` use all of them.
 """
@@ -45,6 +46,7 @@ RELEASES = {
     "0.5.0": Release("0848d135650c", 2),
     "0.6.0": Release("c3aab49607ff", 2),
     "0.7.0": Release("10bf6a2b0b02", 2),
+    "0.8.0": Release("c2f09702fe2d", 2),
 }
 
 

@@ -154,8 +154,11 @@ def test_a_superseded_directory_starts_with_all_its_data_without_join(superseded
 
 @pytest.mark.scenario("O15")
 @pytest.mark.parametrize("name", ["unused", "used"])
-def test_a_restored_directory_starts_with_all_its_data_and_knows_whether_it_is_used(cluster: ProcessCluster, name: str) -> None:
-    folder = unpack_data("0.7.0", cluster.folder / "data")
+@pytest.mark.parametrize("writer", ["0.7.0", "0.8.0"])
+def test_a_restored_directory_starts_with_all_its_data_and_knows_whether_it_is_used(
+    cluster: ProcessCluster, name: str, writer
+) -> None:
+    folder = unpack_data(writer, cluster.folder / "data")
     expected = json.loads((folder / "expected.json").read_text("utf-8"))
     node = cluster.node("--id", "f" if name == "unused" else "g", "--auth", f"file:{folder / 'users'}", *PATIENT)
     node.directory = folder / name
@@ -167,8 +170,9 @@ def test_a_restored_directory_starts_with_all_its_data_and_knows_whether_it_is_u
 
 
 @pytest.mark.scenario("O15")
-def test_a_directory_that_is_finally_superseded_does_not_start_but_can_be_recovered(cluster: ProcessCluster) -> None:
-    folder = unpack_data("0.7.0", cluster.folder / "data")
+@pytest.mark.parametrize("writer", ["0.7.0", "0.8.0"])
+def test_a_directory_that_is_finally_superseded_does_not_start_but_can_be_recovered(cluster: ProcessCluster, writer) -> None:
+    folder = unpack_data(writer, cluster.folder / "data")
     stored = json.loads((folder / "expected.json").read_text("utf-8"))["unused"]["kvs"]
     node = cluster.node("--id", "f", "--auth", f"file:{folder / 'users'}", *PATIENT)
     node.directory = folder / "superseded"
