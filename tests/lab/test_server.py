@@ -3,6 +3,7 @@
 import ast
 import json
 import os
+import shutil
 import sys
 from io import BytesIO
 from pathlib import Path
@@ -14,6 +15,7 @@ from twisted.internet.defer import ensureDeferred
 
 from hraft.lab import AppendEntries, Entry, server
 from hraft.lab.server import Api, Disk, Server, StartError
+from tests.releases import FOLDER
 from tests.support.lab_students import SOLUTION, hraft
 
 LOG = [Entry(0, None), Entry(1, "a"), Entry(1, "b")]
@@ -145,3 +147,28 @@ def test_a_long_log_of_the_largest_writes_fits_into_an_amp_value(start):
     command = json.dumps({"id": "0" * 32, "keys": {"": '"' * (server.WRITE_BYTES // 2)}})
     node.send("n2", AppendEntries(10**9, 10**9, 10**9, [Entry(10**9, command)] * 100, 10**9))
     assert len(connection.callRemote.call_args.kwargs["fields"].encode()) <= 65535
+
+
+def test_a_save_returns_only_after_its_whole_line_is_synced(directory, start, monkeypatch):
+    disk, synced = start(), []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append((descriptor, os.fstat(descriptor).st_size)))
+    disk.save(1, "n2", LOG)
+    assert [(disk.file.fileno(), len((directory / "n1.jsonl").read_bytes()))] == synced
+
+
+def test_a_restarted_raft_has_its_term_its_vote_and_its_log(start):
+    start().save(1, "n2", LOG)
+    node = Server("raft.py", "n1", ["n2", "n3"], start())
+    node.raft = SimpleNamespace()
+    node.restore()
+    assert (1, "n2", LOG) == (node.raft.current_term, node.raft.voted_for, node.raft.log)
+
+
+def test_the_directory_of_a_release_opens_with_all_its_keys(directory, start):
+    shutil.copytree(FOLDER / "0.8.0" / "lab-data", directory)
+    disk = start(nodes_count=1)
+    node = Server("raft.py", "n1", [], disk)
+    node.raft = SimpleNamespace(log=disk.log, commit_index=len(disk.log) - 1)
+    node.apply_committed()
+    assert (2, "n1") == (disk.term, disk.voted_for)
+    assert {"user1": None, "user2": "röbin"} == node.keys

@@ -113,3 +113,9 @@ def test_the_collector_is_not_left_disabled_when_the_ticks_end(process: Process)
     process.clock.advance(garbage.INTERVAL_SECONDS)
     assert gc.isenabled()
     assert [] == process.clock.getDelayedCalls()
+
+
+def test_ticks_start_no_further_timers_while_there_are_many_clients(process):
+    for _ in range(3):
+        process.run(clients_count=MANY_COUNT)
+    assert 1 == len(process.clock.getDelayedCalls())

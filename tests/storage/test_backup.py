@@ -45,3 +45,17 @@ def test_a_line_that_is_copied_in_parts_stays_whole(monkeypatch, length, end):
     lines = [b'{"format":1}', b"x" * length, b"y" * length]
     copy_original(BufferedReader(BytesIO(b"\r\n".join(lines) + end)), target := BytesIO(), "b")
     assert b"\n".join(lines) + b"\n" == target.getvalue()
+
+
+def test_a_new_backup_is_durable_before_an_old_one_is_removed():
+    steps = []
+
+    class Recording(MemoryFileSystem):
+        def fsync_directory(self, path):
+            steps.append(("sync", sorted(self.listdir(path))))
+
+    file_system = Recording()
+    old, new = (f"c1.a.{snapshot_name(each.id)}" for each in (Snapshot(9, 4, SNAPSHOT.configuration), SNAPSHOT))
+    file_system.create(f"backups/{old}")
+    BackupDirectory(file_system, "backups", "c1", "a", 1).write(SNAPSHOT, encode(SNAPSHOT, "c1", []))
+    assert [("sync", [old, new]), ("sync", [new])] == steps

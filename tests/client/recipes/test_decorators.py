@@ -72,6 +72,13 @@ class DecoratorTests(ClientTestCase):
         self.fails(TypeError, report(), 1)
         self.assertIsNone(self.done(self.client.get("report/once")))
 
+    def test_a_forgotten_await_does_not_run_after_the_release(self):
+        @self.client.lock("ledger")
+        async def book():
+            return coroutine(1)
+
+        self.fails(TypeError, book(), 1)
+
     def test_the_period_is_computed_whenever_the_block_is_entered(self):
         run = self.client.once("report", every="1h")
         for period in ("2027-01-15T09:00:00Z", "2027-01-15T10:00:00Z"):
