@@ -90,3 +90,4 @@ nav:
       - Files on disk: disk-format.md
       - Peer protocol: wire-format.md
       - Testing: testing.md
+      - Private names of libraries: private-names.md

@@ -1,6 +1,11 @@
 name: check
 
-on: [push, pull_request]
+on:
+  push:
+  pull_request:
+  # Each Monday, the job `linux` runs the long tests.
+  schedule:
+    - cron: "17 3 * * 1"
 
 permissions:
   contents: read
@@ -8,7 +13,7 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 150
     container:
       image: python:3.11-bookworm
       # The tests of disk faults mount file systems.
@@ -21,7 +26,10 @@ jobs:
         with:
           init-shell: none
       - run: git config --global --add safe.directory '*'
-      - run: .ci/run
+      - if: github.event_name != 'schedule'
+        run: .ci/run
+      - if: github.event_name == 'schedule'
+        run: .ci/run long
 
   # Each command of the README gets a fresh machine.
   readme:

@@ -20,8 +20,7 @@ from hraft.cooperative_scheduler import CooperativeScheduler, Steps
 from hraft.http.http1 import HttpConnection
 from hraft.time_budget import CONNECTIONS_TURN_SECONDS
 
-#: The private attributes of Twisted's reactor that this module uses. CONTRIBUTING.md lists the private APIs that hraft uses from
-#: any library.
+#: The private attributes of Twisted's reactor that this module uses. docs/private-names.md lists all such names.
 _PRIVATE_NAMES = ("_poller", "_selectables", "_doReadOrWrite", "_disconnectSelectable")
 
 #: The maximum number of events in one event loop iteration. Each call of `poll` allocates a buffer for this many events. A larger

@@ -1,4 +1,4 @@
-"""What the tests of the wire format share with their slow tests in tests/slow/edges/peers, and with the fuzz targets."""
+"""What the tests of the wire format share with each other, and with the fuzz targets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What test_caller_own_writes.py shares with its slow tests in tests/slow/edges/client/routing."""
+"""What test_caller_own_writes.py shares with test_own_writes.py."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table of private names in CONTRIBUTING.md: it is complete, and the installed libraries still have each name.
+"""The table of private names in docs/private-names.md: it is complete, and the installed libraries still have each name.
 
 After a failure with a new release of a library, adapt the module that the table names.
 """
@@ -46,8 +46,8 @@ class Row(NamedTuple):
 
 
 def table():
-    section = (ROOT / "CONTRIBUTING.md").read_text("utf-8").partition("\n### Private names of libraries\n")[2].partition("\n#")[0]
-    lines = [line for line in section.splitlines() if line.startswith("|")][2:]
+    page = (ROOT / "docs" / "private-names.md").read_text("utf-8")
+    lines = [line for line in page.splitlines() if line.startswith("|")][2:]
     return [Row(*re.fullmatch(r"\| `([\w.]+)\.(\w+)` \| `([\w/.]+)` \| \S.+ \|", line).groups()) for line in lines]
 
 
