@@ -33,6 +33,7 @@ jobs:
 
   # Each command of the README gets a fresh machine.
   readme:
+    if: github.event_name != 'schedule'
     strategy:
       fail-fast: false
       matrix:
