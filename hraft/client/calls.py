@@ -367,8 +367,9 @@ class Calls:
     async def _sent(self, request: Request, within_seconds: float | None = None) -> Response:
         deadline = self._deadline(within_seconds)
         if self._new_watches:
-            for watch in tuple(self._new_watches):
-                await watch.mark_before_write(deadline, self._scope)
+            watches = tuple(self._new_watches)
+            for watch in watches:
+                await watch.mark_before_write(deadline, self._scope, watches)
                 self._new_watches.pop(watch, None)
         if self._sessions is None:
             return await self._call(replace(request, is_write=True, is_repeatable=False), deadline)

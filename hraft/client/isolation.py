@@ -15,7 +15,7 @@ from __future__ import annotations
 import os
 import warnings
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import ref
@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 MOVED = Closed("hraft_isolate has disconnected the client from its node, because a test has begun or ended")
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
+#: The routes through which a client writes keys.
+_KEY_PATHS = ("/v1/kv", "/v1/increment", "/v1/txn")
 
 
 class DefaultEndpoints(str):
@@ -167,7 +169,7 @@ def _living() -> list[Movable]:
 def warn_of_calls(url: str, patch: Callable[[object, str, object], object]) -> None:
     """Patch the registered clients and blocking mirrors to warn when they are used without `url` among their endpoints.
 
-    `patch` has the signature of `setattr`.
+    A write to keys also raises RuntimeError, and is not sent. `patch` has the signature of `setattr`.
     """
     each: Any
     for each in _living():
@@ -177,26 +179,40 @@ def warn_of_calls(url: str, patch: Callable[[object, str, object], object]) -> N
             patch(each, "begun", partial(_warn_and_call, url, each.synchronizer.caller, each.begun))
         else:
             caller = each._caller
-            patch(caller, "call", partial(_warn_of_request, url, caller, caller.call))
+            patch(caller, "call", partial(_check_request, url, caller, caller.call))
 
 
-def _warn_of_request(url: str, caller: Caller, call: Callable[..., object], request: Request, *more: Any, **options: Any) -> Any:
+def _check_request(url: str, caller: Caller, call: Callable[..., object], request: Request, *more: Any, **options: Any) -> Any:
+    is_from_application = options.get("scope") in (None, caller.scope)
+    if is_from_application and request.is_write and request.path.startswith(_KEY_PATHS) and url not in caller.endpoints.urls:
+        _warn(url, caller)  # The application may catch the error, so the test also gets the warning.
+        raise RuntimeError(f"the write was not sent: {_problem(caller)}")
+    if request.method == "DELETE" and request.path.startswith(("/v1/leases", "/v1/sessions")):
+        with suppress(UserWarning):  # A release must be sent even if pytest turns warnings into errors.
+            _warn(url, caller)
     # Warn only about writes and the application's own reads. Lease renewals and mirrors run in the background regardless of what
     # the test does.
-    if request.is_write or options.get("scope") in (None, caller.scope):
-        return _warn_and_call(url, caller, call, request, *more, **options)
+    elif request.is_write or is_from_application:
+        _warn(url, caller)
     return call(request, *more, **options)
 
 
 def _warn_and_call(url: str, caller: Caller, call: Callable[..., object], *arguments: Any, **options: Any) -> Any:
-    if url not in (urls := caller.endpoints.urls):
-        text = (
-            f"this test has hraft_node, but a client that was created before it uses {', '.join(urls)}: "
-            "set `hraft_isolate = true` in the configuration of pytest, or pass the endpoints to that client"
-        )
-        level = next((level for level, name in enumerate(_calling_files(), 1) if not name.startswith(_PACKAGE)), 1)
-        warnings.warn(text, stacklevel=level)
+    _warn(url, caller)
     return call(*arguments, **options)
+
+
+def _warn(url: str, caller: Caller) -> None:
+    if url not in caller.endpoints.urls:
+        level = next((level for level, name in enumerate(_calling_files(), 1) if not name.startswith(_PACKAGE)), 1)
+        warnings.warn(_problem(caller), stacklevel=level)
+
+
+def _problem(caller: Caller) -> str:
+    return (
+        f"this test has hraft_node, but a client that was created before it uses {', '.join(caller.endpoints.urls)}: "
+        "set `hraft_isolate = true` in the configuration of pytest, or pass the endpoints to that client"
+    )
 
 
 def _calling_files() -> list[str]:

@@ -42,11 +42,14 @@ class PutResult(Struct, frozen=True):
 
 
 class DeleteResult(Struct, frozen=True):
-    """The number of deleted keys, and the revision of the store afterwards."""
+    """The number of deleted keys, and the revision of the store afterwards. The result is false if no key was deleted."""
 
     deleted_count: int
     revision: int
     previous: KeyValue | None = None
+
+    def __bool__(self) -> bool:
+        return self.deleted_count > 0
 
 
 class Page(Struct, frozen=True):
@@ -78,10 +81,16 @@ class PutDone(Struct, frozen=True):
 
 
 class DeleteDone(Struct, frozen=True):
-    """The result of a Delete in a transaction. `previous` has the deleted records, if they were requested."""
+    """The result of a Delete in a transaction, which is false if no key was deleted.
+
+    `previous` has the deleted records, if they were requested.
+    """
 
     deleted_count: int
     previous: tuple[KeyValue, ...] = ()
+
+    def __bool__(self) -> bool:
+        return self.deleted_count > 0
 
 
 class GetDone(Struct, frozen=True):
@@ -92,10 +101,13 @@ class GetDone(Struct, frozen=True):
 
 
 class TxnDone(Struct, frozen=True):
-    """The result of a nested transaction."""
+    """The result of a nested transaction, which is false if a comparison has failed."""
 
     succeeded: bool
     results: tuple[OperationDone, ...]
+
+    def __bool__(self) -> bool:
+        return self.succeeded
 
 
 OperationDone: TypeAlias = PutDone | DeleteDone | GetDone | TxnDone
@@ -104,12 +116,15 @@ OperationDone: TypeAlias = PutDone | DeleteDone | GetDone | TxnDone
 class TxnResult(Struct, frozen=True):
     """The result of a transaction: whether all comparisons were true, and the results of the executed operations.
 
-    Check `result.succeeded`, and not `if result:`, because the object itself is always truthy.
+    `if result:` is the same as `if result.succeeded:`.
     """
 
     succeeded: bool
     revision: int
     results: tuple[OperationDone, ...]
+
+    def __bool__(self) -> bool:
+        return self.succeeded
 
 
 class Event(Struct, frozen=True):

@@ -45,6 +45,8 @@ def to_bytes(given: str | bytes, what: str = "a key or value") -> bytes:
     way_out = "convert it first, for example with str()"
     if isinstance(given, dict | list | tuple | set):
         way_out = "encode a value with json.dumps(), and read several keys by their prefix, or with a transaction"
+    elif isinstance(getattr(given, "value", None), bytes):
+        way_out = "pass its `.value`"
     elif callable(given):
         way_out = 'a decorator needs its arguments, as in @client.lock("name")'
     raise TypeError(f"{what} must be str or bytes, and not {_shown(given)}; {way_out}")
@@ -57,6 +59,8 @@ def to_integer(given: object, what: str) -> int:
         return index(given)
     own_id = getattr(given, "id", None)
     hint = f"; pass its id: {own_id}" if isinstance(own_id, int) else ""
+    if "revision" in what and hasattr(given, "mod_revision"):
+        hint = "; pass its `.mod_revision`"
     raise TypeError(f"{what} must be an int, and not {_shown(given)}{hint}")
 
 

@@ -12,7 +12,7 @@ from tests.client.client_cases import ClientTestCase
 from tests.support.client_examples import example
 
 #: The other examples are programs, which tests/slow/process runs.
-FUNCTIONS = ("register", "run_daily", "lead", "is_allowed")
+FUNCTIONS = ("register", "run_daily", "run_unless_busy", "lead", "is_allowed")
 
 
 class RecipeTests(ClientTestCase):
@@ -57,6 +57,15 @@ class RecipeTests(ClientTestCase):
             due = datetime(2026, 12, number, 3, tzinfo=timezone.utc)
             self.done(self.names["run_daily"](self.new_client(), "backup", due, work))
         self.assertEqual((["2026-12-30", "2026-12-31"], 1), (days, self.cluster.store.count()))
+
+    def test_a_run_is_skipped_only_while_the_last_one_is_going(self):
+        def run():
+            return self.names["run_unless_busy"](self.new_client(), "sync", lambda: deferLater(self.cluster.clock, 5))
+
+        first = self.begin(run())
+        self.assertIs(False, self.done(run()))
+        self.cluster.advance(5)
+        self.assertEqual((True, True), (self.successResultOf(first), self.done(run(), 5)))
 
     def test_an_election(self) -> None:
         """One worker does the steps. When it loses the leadership, the other one continues."""

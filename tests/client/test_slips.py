@@ -1,81 +1,180 @@
-"""Where two similar objects differ, the error names the right form."""
+"""Lines that are one slip away from a right program. Each is right, raises an error that names the correct form, or warns."""
 
-import copy
-import pickle
-from concurrent.futures import ThreadPoolExecutor
-from datetime import timedelta
-from unittest.mock import patch
+import ast
+import asyncio
+import gc
+import subprocess
+import sys
+from dataclasses import make_dataclass
+from typing import Any
 
+import pydantic
 import pytest
 
 import hraft
-from hraft import BlockingClient, Compare, Fence, Incumbent, Put
-from hraft.auth.logins import _MISSING
-from hraft.client import errors, transactions
-from hraft.client.drivers.interface import NotSent
+from hraft.client.drivers import blocks
+from hraft.client.recipes import once
+from tests.support.client_threads import in_thread
+from tests.support.real_node import client, node  # noqa: F401
 
-FENCE = Fence(b"k", 1)
-SECOND = timedelta(seconds=1)
+pytestmark = [pytest.mark.slow, pytest.mark.not_in_production(reason="each row empties the store")]
+
+#: In each row, `client` is a BlockingClient, `aio` is an AsyncioClient, and the store has the key `k` with the value `v`.
+RIGHT = [
+    'assert client.delete("k") and not client.delete("k")',
+    'assert client.delete_prefix("k") and not client.delete_prefix("k")',
+    'assert client.delete_range("a", "z") and not client.delete_range("a", "z")',
+    'assert await aio.delete("k") and not await aio.delete("k")',
+    'assert client.txn([Compare("k").version == 1]) and not client.txn([Compare("k").version == 0])',
+    'assert not any(client.txn(then=[Delete("missing"), Txn([Compare("k").version == 0])]).results)',
+    'with (lock := client.lock("L")): assert lock.put("k", "w") and not lock.txn([], [Compare("k").version == 0])',
+    'assert client.get_many("missing")',
+    'assert client.put("k", "") and client.get("k") and not client.get("missing")',
+    'assert not client.lock("L").holder() and not client.elect("E").leader()',
+    'client.lock("L").release()',
+    'client.lock("L").on_lost(print), client.lock("L").on_lost(lambda reason=None: None)',
+    'with client.once("J", "1") as _: pass',
+    'async with aio.once("J", "2027-w3") as is_mine: assert is_mine',
+    'assert client.once("J", every="1h")(lambda: True)()',
+    'run = aio.once("J", "1"); assert await asyncio.create_task(run.__aenter__()); await run.__aexit__(None, None, None)',
+    'assert setting(bool, "false") is False and setting(str, "false") == "false" and setting(int | str, "0") == "0"',
+]
+ERRORS = [
+    ('client.put("k", 1)', "str()"),
+    ('client.put("copy", client.get("k"))', "`.value`"),
+    ('client.put("k", "w", if_revision=client.get("k"))', "`.mod_revision`"),
+    ('client.put("k", "w", lease=client.lease(10))', "pass its id"),
+    ('client.put("k", "w", if_absent=True)', "the key exists"),
+    ("client.revoke(client.lease(10))", "pass its id"),
+    ('client.increment(5, "n")', "by must be an int"),
+    ('client.get_many(["k", "j"])', "by their prefix"),
+    ('client.delete_range("z", "a")', "is empty"),
+    ('client.txn([Put("k", "w")])', "compare=[...]"),
+    ('client.txn([Compare("k") == "v"])', "Compare(key).version == 1"),
+    ('client.txn([client.get("k").value == b"v"])', "Compare(key).version == 1"),
+    ('client.txn([Compare("k").value == "x" and Compare("k").version > 0])', "as a list"),
+    ('client.txn([Compare("k").version >= 1])', "`version > 0`"),
+    ('client.txn(then=[client.put("k", "w")])', "is a Put"),
+    ('with client.lock("L") as lock: lock.put("k", "w")', "`lock = client.lock(name)`"),
+    ('with (lock := client.lock("L")): lock.txn([Compare("k").value == "v"], [Put("k", "w")])', "compare=[...]"),
+    ("client.lock(lambda: None)", '@client.lock("name")'),
+    ('aio.lock("L")(lambda: None)', "needs a BlockingClient"),
+    ('if client.once("J", "1"): pass', "as is_mine"),
+    ('client.once("2027-03", "billing")', "begin with the year"),
+    ('client.once("J")', 'every="1h"'),
+    ('client.once("J", 3600)', 'every="1h"'),
+    ('client.once("J", every=3600)', 'every="1h"'),
+    ('client.once("J", "1h")(lambda: None)', 'every="1h"'),
+    ('client.elect("E").put("k", "w")', "election.txn"),
+    ('aio.mirror("f/").get("a")', "async with"),
+]
+WARNINGS = [
+    ('for _ in range(3):\n with client.once("J", "1"): pass', "as is_mine"),
+    ('for _ in range(3):\n async with aio.once("J", every="1h"): pass', "`as _`"),
+    ('with client.once("J", "1"), client.lock("L") as fence: pass', "as is_mine"),
+    pytest.param('with client.once("J", "1"):' + "\n str(1)" * 300, "as is_mine", id="a long block"),
+    pytest.param('async with aio.once("J", "1"):' + "\n str(1)" * 300, "as is_mine", id="a long async block"),
+    ('for _ in range(3):\n with client.once("J", "1h") as is_mine: pass', "delete the key 'J/once'"),
+    ('async with aio.once("J", "5 Minutes") as is_mine: pass', 'every="5m"'),
+    ('client.lock("L").acquire(True)', "pass no argument"),
+    ('client.lock("L").acquire(-1)', "pass no timeout"),
+    ('client.lock("L").acquire(); client.lock("L").release()', "keep that object"),
+    ('client.elect("E").campaign("me"); client.elect("E").resign()', "keep that object"),
+    ('client.lock("L").on_lost(lambda lock: None)', "without arguments"),
+    ("client.lease().on_lost(None)", "on_lost(stop)"),
+    ('setting(Any, "false")', "as a string"),
+    ('setting(Any, "False")', "as a string"),
+    ('setting(bool | str, "off")', "as a string"),
+    ('setting(None, "false")', "as a string"),
+]
+FORGOTTEN_AWAITS = ['aio.put("k", "w")', 'if aio.delete("k"): pass', 'aio.lock("L").acquire()', 'aio.elect("E").campaign("me")']
 
 
-def refused_connection(endpoint):
-    refuse = patch("hraft.client.drivers.blocking.BlockingDriver.send", side_effect=NotSent("connection refused"))
-    with refuse, BlockingClient(endpoint, deadline_seconds=0.01) as client:
-        client.get("a")
+class AllowsExtra(pydantic.BaseModel, extra="allow"):
+    pass
 
 
-@pytest.mark.parametrize(
-    ("slip", "kind", "advice"),
-    [
-        (lambda client: FENCE.put("a", "1"), AttributeError, "use `lock.put`"),
-        (lambda client: client.elect("e").put("a", "1"), AttributeError, "election.txn([Put(key, value)])"),
-        (lambda client: Incumbent(b"v", FENCE).text, AttributeError, "value.decode()"),
-        (lambda client: client.lock("x", timeout_seconds=SECOND), TypeError, "total_seconds()"),
-        (lambda client: client.lock("x").acquire(SECOND), TypeError, "total_seconds()"),
-        (lambda client: BlockingClient(deadline_seconds=SECOND), TypeError, "total_seconds()"),
-        (lambda client: Compare("a").version >= 1, TypeError, "version > 0"),
-        (lambda client: Compare("a").version <= 1, TypeError, "version < 2"),
-        (lambda client: Compare("a").value == 1, TypeError, "mod_revision"),
-        (lambda client: client.txn([Put("a", "1")]), TypeError, "then=[...]"),
-        (lambda client: client.txn([], [Compare("a").version == 1]), TypeError, "compare=[...]"),
-        (lambda client: refused_connection("localhost"), hraft.Unavailable, "nodes use 11000 by default"),
-        (lambda client: BlockingClient(credentials=("u", "secret")), TypeError, "Credentials.of_password"),
-    ],
-)
-def test_the_error_names_the_right_form(slip, kind, advice):
-    def program():
-        with BlockingClient("localhost:1") as client:
-            slip(client)
+@pytest.fixture
+def run(node, client):  # noqa: F811
+    client.delete_prefix("", all_keys=True)
+    client.put("k", "v")
+    once._logged_warnings.cache_clear()
 
-    # A blocking client refuses to run in the reactor's thread.
-    with ThreadPoolExecutor(1) as thread, pytest.raises(kind) as raised:
-        thread.submit(program).result()
-    assert advice in str(raised.value)
-    assert "secret" not in str(raised.value)
+    def setting(annotation, text):
+        client.put("web/beta", text)
+        model = AllowsExtra if annotation is None else make_dataclass("Settings", [("beta", annotation)])
 
+        async def read():
+            async with hraft.AsyncioClient(node.url) as aio, aio.mirror("web/", model=model) as mirror:
+                return mirror.value.beta
 
-def test_the_advice_adds_no_attribute_and_keeps_copies_working():
-    leader = Incumbent(b"v", FENCE)
-    assert not hasattr(FENCE, "put")
-    assert leader == copy.deepcopy(leader) == pickle.loads(pickle.dumps(leader))
+        return asyncio.run(read())
+
+    names = {name: getattr(hraft, name) for name in ("Compare", "Delete", "Put", "Txn")}
+    names.update(client=client, setting=setting, asyncio=asyncio, Any=Any)
+
+    async def run_in_loop(code):
+        async with hraft.AsyncioClient(node.url) as names["aio"]:
+            if (coroutine := eval(code, names)) is not None:
+                await coroutine
+
+    def run(line):
+        code = compile(line, "<row>", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+        return asyncio.run(run_in_loop(code)) if "aio." in line else exec(code, names)
+
+    return run
 
 
-def test_only_ordering_an_unpadded_number_logs_a_warning_and_only_once(caplog):
-    transactions._warn_of_byte_order.cache_clear()
-    value = Compare("a").value
-    comparisons = [value == "19", value != "19", value > "0019", value < "2027-03-01", value > "a"]
-    assert caplog.messages == []
-    comparisons += [value > "19", value < "-3"]
-    assert ["byte by byte" in message for message in caplog.messages] == [True]
+@pytest.mark.parametrize("line", RIGHT)
+@in_thread
+def test_the_line_is_right_and_logs_nothing(run, caplog, line):
+    run(line)
+    assert [] == caplog.messages
 
 
-def test_a_missing_login_has_advice_for_python():
-    error = hraft.LoginNeeded(_MISSING, "unauthenticated", 401)
-    assert "HRAFT_TOKEN_FILE" in str(error)
-    assert "credentials=" in str(error)
-    assert error.detail == _MISSING
+@pytest.mark.parametrize(("line", "words"), ERRORS)
+@in_thread
+def test_the_error_names_the_correct_form(run, line, words):
+    with pytest.raises((TypeError, ValueError, AttributeError, RuntimeError, hraft.Refused)) as raised:
+        run(line)
+    assert words in str(raised.value)
 
 
-def test_the_unknown_outcome_of_a_client_has_both_documented_bases():
-    assert issubclass(errors.OutcomeUnknown, hraft.ClientError)
-    assert issubclass(errors.OutcomeUnknown, hraft.OutcomeUnknown)
+@pytest.mark.parametrize(("line", "words"), WARNINGS)
+@in_thread
+def test_the_first_trial_logs_one_warning(run, caplog, line, words):
+    run(line)
+    [warning] = caplog.messages
+    assert words in warning
+
+
+@pytest.mark.parametrize("line", FORGOTTEN_AWAITS)
+@in_thread
+def test_python_warns_of_a_forgotten_await(run, line):
+    with pytest.warns(RuntimeWarning, match="never awaited"):
+        run(line)
+        gc.collect()
+
+
+def test_an_unknown_python_reports_no_discarded_result(run, caplog, monkeypatch):
+    monkeypatch.setattr(blocks, "_WITH_INSTRUCTIONS", {})
+    run('with client.once("J", "1"): pass')
+    assert [] == caplog.messages
+
+
+SCRIPT = """
+import sys
+from hraft import BlockingClient
+
+with BlockingClient(sys.argv[1]) as client:
+    assert "logging" not in sys.modules
+    with client.once("weekly", "1w"):
+        pass
+"""
+
+
+def test_a_script_that_does_not_import_logging_gets_the_warnings(node, client):  # noqa: F811
+    client.put("weekly/once", "2w")
+    done = subprocess.run([sys.executable, "-c", SCRIPT, node.url], capture_output=True, text=True, check=True)
+    for words, line in zip(("as is_mine", 'every="1w"', "skipped the period"), done.stderr.splitlines(), strict=True):
+        assert words in line

@@ -105,6 +105,40 @@ class WatchTests(ClientTestCase):
         self.assertEqual(written.revision, self.done(watch.__anext__(), 10).revision)
         watch.close()
 
+    def delay(self, seconds):
+        return lambda received: deferLater(self.cluster.clock, seconds, self.cluster.answer, received)
+
+    def test_a_watch_that_is_connecting_gets_a_write_that_overtakes_it(self):
+        watch = self.client.watch("a")
+        self.cluster.faults.append(self.delay(0.1))
+        change = self.begin(watch.__anext__())
+        written = self.done(self.client.put("a", "1"))
+        self.cluster.advance(1, 0.05)
+        self.assertEqual(written.revision, self.successResultOf(change).revision)
+
+    def test_a_watch_that_begins_to_connect_during_a_write_gets_that_write(self):
+        watch = self.client.watch("a")
+        self.cluster.faults.extend([self.delay(0.05), self.delay(0.2)])
+        written = self.begin(self.client.put("a", "1"))
+        change = self.begin(watch.__anext__())
+        self.cluster.advance(1, 0.05)
+        self.assertEqual(self.successResultOf(written).revision, self.successResultOf(change).revision)
+
+    def test_one_read_gives_all_new_watches_their_start(self):
+        watches = [self.client.watch("a") for _ in range(5)]
+        written = self.done(self.client.put("a", "1"))
+        self.assertEqual(1, len(self.requests("GET", "/v1/kv")))
+        self.assertEqual({written.revision}, {self.done(watch.__anext__()).revision for watch in watches})
+
+    def test_a_watch_does_not_resume_in_a_recovered_cluster(self):
+        """That cluster can have another value at the revision that the watch has delivered."""
+        self.cluster.clusters = dict.fromkeys(self.cluster.nodes, "a" * 32)
+        change = self.begin(self.client.watch("a").__anext__())
+        self.cluster.clusters = dict.fromkeys(self.cluster.nodes, "a" * 16 + "b" * 16)
+        self.cluster.kill(0)
+        self.cluster.advance(20)
+        self.failureResultOf(change, Compacted)
+
     def test_history_that_is_gone(self) -> None:
         """Compacted is raised at the start, during the watch, and after a reconnection."""
         self.cluster = FakeCluster(store_limits=StoreLimits(history_events_count=3))

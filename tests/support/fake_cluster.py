@@ -293,6 +293,8 @@ class FakeCluster:
         if is_on_the_side or received.path in ("/livez", "/readyz/quorum"):
             if received.node in self.stopped:
                 return Deferred(lambda it: it.errback(ResponseNeverReceived([Failure(CancelledError())])))
+            if received.path == "/readyz" and self.claims.get(received.node, {}).get("is_paused"):
+                return succeed(Response(503, b"paused\n", self._cluster_header(received)))
             return succeed(Response(200, b"ok\n", self._cluster_header(received)))
         self.received.append(received)
         # A node waits for a stopped leader if only the leader can answer.

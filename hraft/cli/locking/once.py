@@ -47,6 +47,7 @@ def once(
 
     With --every, the period is the start of the current interval according to this machine's clock, such as
     `2027-03-01T00:00:00Z`. Days begin at midnight UTC, and weeks on Monday. For months, pass `--period "$(date -u +%Y-%m)"`.
+    For numbered weeks, use the format `%G-%V`, because `%Y-%V` can name the last week of a year in January.
 
     Marking a period as done can fail, for example if the store is full. `hraft once` then reports that the job has run, keeps the
     lock, and retries. If it loses the lock before it succeeds, it exits with code 6, and another machine may run the job again.

@@ -298,7 +298,9 @@ def watch(
     --since, which can time out. If the cluster is restored from a backup, the watch runs the command for each key that the
     restore has changed; with --since, the watch fails instead.
 
-    The watch continues if the command fails. SIGTERM and Ctrl-C end the watch, and also stop a running command and, on Linux, its
+    If the command fails, the watch continues, and does not run the command again until the next change.
+
+    SIGTERM and Ctrl-C end the watch, and also stop a running command and, on Linux, its
     children. Processes that are still running after 5 seconds get SIGKILL. In a systemd unit, set `SuccessExitStatus=143`, which
     is the exit code after SIGTERM.
     """

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from hraft.client.blocking_handles.methods import Wrapper, blocking, check_no_event_loop, ending, run_in
 from hraft.client.drivers.blocking import clean_up, run
-from hraft.client.drivers.blocks import block_of, owning_block
+from hraft.client.drivers.blocks import block_of, is_result_discarded, owning_block
 from hraft.client.errors import ClientError
 from hraft.client.recipes.decorators import check_function, check_result
 from hraft.client.recipes.elections import ElectionHandle, Incumbent, LeaderElection, ObservationHandle
@@ -49,6 +49,7 @@ class BlockingLock(Wrapper[Lock], LockHandle):
     """A blocking Lock. `with client.lock("name") as fence:` acquires and releases it."""
 
     def __init__(self, create: Callable[[], Lock]) -> None:
+        self._create = create
         self._wrapped = create()
         super().__init__(self._wrapped._contender)
 
@@ -60,7 +61,8 @@ class BlockingLock(Wrapper[Lock], LockHandle):
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
         """Decorate a plain function, so that each call holds the lock, through a BlockingLock object of its own."""
         check_function(function, is_async=False)
-        create = partial(Lock._from_factory, self._wrapped._create)
+        # joblib pickles the wrapper's variables. `create` refers to the BlockingClient, which can be pickled, unlike `self`.
+        create = self._create
 
         @wraps(function)
         def run_locked(*arguments: P.args, **options: P.kwargs) -> T:
@@ -93,6 +95,7 @@ class BlockingJobRun(Wrapper[JobRun], JobHandle):
     """A blocking JobRun. After a fork, only the parent marks the period as done."""
 
     def __init__(self, create: Callable[[], JobRun]) -> None:
+        self._create = create
         self._wrapped = create()
         super().__init__(self._wrapped._job)
 
@@ -103,7 +106,7 @@ class BlockingJobRun(Wrapper[JobRun], JobHandle):
         """Decorate a plain function, so that it runs once per period. A call that is skipped returns None."""
         self._job.check_decorator()
         check_function(function, is_async=False)
-        create = partial(JobRun._from_factory, self._wrapped._create)
+        create = self._create  # As in `BlockingLock.__call__`, the wrapper must not refer to `self`.
 
         @wraps(function)
         def run_once(*arguments: P.args, **options: P.kwargs) -> T | None:
@@ -114,6 +117,8 @@ class BlockingJobRun(Wrapper[JobRun], JobHandle):
 
     def __enter__(self) -> bool:
         check_no_event_loop()
+        if is_result_discarded():
+            self._job.warn_of_discarded_result()
         return run_in(self._job.contender.new_block().end_with(block_of(self)), self._job.enter)
 
     @owning_block

@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from importlib import import_module
 from itertools import count
 from math import inf
 from operator import attrgetter
@@ -100,9 +99,6 @@ class Synchronizer:
         start_timeout_seconds: float,
         cache: str | None = None,
     ) -> None:
-        # The client only logs if `logging` has been imported. Import it, so that the application gets the warnings that explain
-        # why the mirror's content is stale.
-        import_module("logging")
         #: By default, the mirror's calls keep retrying while connections are refused, because an application may start before its
         #: cluster.
         self.scope = client.scope.child(refused_seconds=inf)
@@ -509,6 +505,7 @@ class Synchronizer:
                     read_at, failures_count = self._driver.seconds(), self.caller.failed_attempts_count
                 if self.cache is not None:
                     self.cache.start()
+                self.caller.check_clusters_in_background()
                 await self._watch_changes(read_at, failures_count)
             except Closed:
                 return

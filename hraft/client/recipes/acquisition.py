@@ -55,6 +55,11 @@ class _ThreadLocks(threading.local):
 _thread_locks = _ThreadLocks()
 
 
+def is_held_by_this_thread(prefix: bytes) -> bool:
+    """Return whether the current thread holds the lock with this key prefix through a blocking client."""
+    return any((lease := reference()) is not None and lease.is_held for reference in _thread_locks.leases(prefix))
+
+
 class AcquisitionOptions(Struct, frozen=True):
     """The parameters of an acquisition: which lock to acquire, and what to store in the client's key in the lock's queue."""
 

@@ -19,11 +19,12 @@ from typing import TypeVar, cast
 from hraft import limits
 from hraft.client.calls import Calls, ScopedCalls, calls_of
 from hraft.client.errors import LockLost
-from hraft.client.recipes.acquisition import Acquisition, AcquisitionOptions
+from hraft.client.recipes.acquisition import Acquisition, AcquisitionOptions, is_held_by_this_thread
 from hraft.client.recipes.claims import Claims, TaskIdentity
 from hraft.client.recipes.lease_keeper import LeaseKeeper
 from hraft.client.recipes.lock_queue import first_holder, queue_prefix, read_queue
 from hraft.client.results import TxnResult
+from hraft.client.routing.callbacks import check_on_lost
 from hraft.client.routing.scope import ABANDONED, DROPPED, Scope
 from hraft.client.routing.timeouts import refuse_timedelta
 from hraft.client.transactions import Comparison, Fence, Operation, Ttl, to_bytes, to_integer, to_seconds, to_text
@@ -102,6 +103,7 @@ class Contender:
         self.tell: Callable[[str], object] = partial(calls_of(client).scope.log.write, "info", "%s")
         self.prefix = queue_prefix(self.name, kind)
         self._latest: Acquisition | None = None
+        self._was_used = False
         #: This object allows one acquisition and one `with` block at a time. A `with` block stays active after its lock is lost.
         #: This keeps another task from acquiring the lock through the same object, which would give the block a valid fencing
         #: token again.
@@ -148,6 +150,7 @@ class Contender:
 
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Call `callback` if the current acquisition is lost. If there is none, call it whenever a future one is lost."""
+        check_on_lost(self.calls.scope, callback)
         acquisition = self.acquisition
         if acquisition is None or acquisition.lease is None or acquisition.scope.reason in (ABANDONED, DROPPED):
             self._callbacks.append(callback)
@@ -177,6 +180,8 @@ class Contender:
         scope = (block if block and TaskIdentity.present().works_for(in_block) else self.calls.scope).child()
         if timeout_seconds is True:  # The caller probably means `blocking=True`, as in `threading.Lock.acquire`.
             scope.log.write("warning", "acquire(True) waits for one second; pass no argument to wait for the lock")
+        elif timeout_seconds == -1:  # For `threading.Lock.acquire`, this means no timeout.
+            scope.log.write("warning", "a timeout of -1 does not wait at all; pass no timeout to wait for the lock")
         seconds = self._timeout_seconds if timeout_seconds is None else timeout_seconds
         scope.timeout_at = inf if seconds is None else scope.driver.seconds() + seconds
         return scope
@@ -209,7 +214,7 @@ class Contender:
             if earlier is not None and earlier.fence is not None and not earlier.is_held:
                 await earlier.release()
             if self._acquisitions.take(acquisition.scope, user):
-                self._latest = acquisition
+                self._latest, self._was_used = acquisition, True
                 return
         user.refused_for = self._claimed[0]
         raise self._in_use()
@@ -245,6 +250,9 @@ class Contender:
         """Release the lock, unless the caller's own `acquire` was rejected because another task or thread uses this object."""
         if self._has_refused(TaskIdentity.present()):
             text = "the lock %s was not released, because another task or thread is using the same lock object"
+            self.calls.scope.log.write("warning", text, self.display_name)
+        elif not self._was_used and is_held_by_this_thread(self.prefix):
+            text = "the lock %s was not released, because another object has acquired it: keep that object, and release it"
             self.calls.scope.log.write("warning", text, self.display_name)
         else:
             await self.give_back()

@@ -14,7 +14,10 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-_INNERMOST = "hraft's decorator goes innermost, directly above the `def`"
+_ORDER = (
+    "hraft's decorator goes directly above the `def`, except that a decorator that commits, such as `transaction.atomic`, "
+    "goes between them"
+)
 _CONTEXT_MANAGER_DECORATORS: tuple[Any, ...] = (contextmanager, asynccontextmanager)
 #: All functions that `@contextmanager` returns share one code object, and so do those of `@asynccontextmanager`.
 _CONTEXT_MANAGER_CODES = [decorate(iter).__code__ for decorate in _CONTEXT_MANAGER_DECORATORS]
@@ -41,7 +44,7 @@ def check_function(function: object, *, is_async: bool) -> None:
         problem = f"{inner.__qualname__} is a plain function, which needs a BlockingClient"
     else:
         problem = f"{inner.__qualname__} is an `async def` function, which needs an AsyncioClient or a TwistedClient"
-    raise TypeError(f"{problem}; if there are several decorators, {_INNERMOST}")
+    raise TypeError(f"{problem}; if there are several decorators, {_ORDER}")
 
 
 def check_result(result: T) -> T:
@@ -50,7 +53,7 @@ def check_result(result: T) -> T:
         if inspect.iscoroutine(result):
             result.close()  # This prevents a second report, the warning that the coroutine was never awaited.
         problem = f"the decorated function returned an object of the type {type(result).__name__}"
-        way_out = f"finish the work before the function returns; if there are several decorators, {_INNERMOST}"
+        way_out = f"finish the work before the function returns; if there are several decorators, {_ORDER}"
         raise TypeError(f"{problem}, whose work would run without the lock: {way_out}")
     return result
 

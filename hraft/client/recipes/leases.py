@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from hraft.client.recipes.lease_keeper import LeaseKeeper
+from hraft.client.routing.callbacks import check_on_lost
 from hraft.old_names import OldName, lost
 
 if TYPE_CHECKING:
@@ -56,6 +57,7 @@ class LeaseHandle:
         In a blocking client, a later loss runs the callback in one of the client's threads, unless no thread can be started. If
         the callback is a coroutine function, it runs in the background. Exceptions raised by the callback are logged.
         """
+        check_on_lost(self._keeper.scope, callback)
         self._keeper.on_lost(callback)
 
     def start_keepalive(self) -> Self:

@@ -10,22 +10,25 @@ new hour may then get no run. Likewise, a run that is delayed until the next hou
 
 from __future__ import annotations
 
+import os
+import re
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from datetime import datetime, timezone
-from functools import partial, wraps
+from functools import lru_cache, partial, wraps
 from itertools import count
 from types import TracebackType
 from typing import Any, NoReturn, ParamSpec, TypeVar
 
 from hraft.client.calls import Calls, calls_of
 from hraft.client.checkpoints import NUMBER, PERIOD_CHARACTERS_COUNT, check_period, numbers_of
+from hraft.client.drivers.blocks import is_result_discarded
 from hraft.client.errors import ClientError, Closed, Forbidden, LockLost, LoginNeeded, Refused
 from hraft.client.recipes.contender import Contender, this_program
 from hraft.client.recipes.decorators import check_awaited_result, check_function
 from hraft.client.results import TxnResult
 from hraft.client.routing.scope import Scope
-from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl, to_bytes, to_text
+from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl, to_bytes
 from hraft.durations import parse_whole_seconds
 from hraft.lock_keys import LockHolder
 
@@ -37,6 +40,14 @@ _LONGEST_INTERVAL_SECONDS = 99_999 * 7 * 86_400
 #: The Unix time of the first Monday after the epoch. Intervals that are written with weeks, such as 1w, are counted from it, so
 #: that they begin on Mondays.
 _MONDAY_SECONDS = 4 * 86_400
+#: Matches a period that looks like an interval, such as "1h" or "5 minutes". The groups are the number and the unit's letter.
+_INTERVAL = re.compile(r"\s*([0-9]+)\s*(?=([smhdw]))(?:[smhdw]|(?:sec|second|min|minute|hr|hour|day|week)s?)\s*", re.IGNORECASE)
+
+
+@lru_cache(maxsize=1000)
+def _logged_warnings(process_id: int, job_key: bytes) -> set[str]:
+    """Return the set in which a process records the kinds of warnings that it has logged about a job."""
+    return set()
 
 
 def present_period(every: str, now: Callable[[], float] = time.time) -> str:
@@ -74,17 +85,16 @@ class Job:
             raise ValueError("the name of a job must not be empty")
         self._display_name = repr(name.decode("utf-8", "backslashreplace"))
         self._key = name + b"/once"
-        if every is not None and period is None:
+        if isinstance(every, str) and period is None:
             # This only checks `every`. Each block computes its own period.
-            period = present_period(to_text(every, "every"), calls_of(client).scope.driver.wall_seconds)
-        elif every is not None or period is None:
-            raise TypeError('pass either a period, such as "2027-03", or an interval, such as every="1h"')
+            period = present_period(every, calls_of(client).scope.driver.wall_seconds)
+        elif every is not None or not isinstance(period, str):
+            raise TypeError('pass either a period, such as "2027-03", or an interval, such as every="1h", as a string')
         self._period, self._every, self._describe = check_period(period), every, describe
         self.contender = Contender(
             client, self._key, ttl_seconds, description=period, timeout_seconds=timeout_seconds, describe=describe
         )
-        #: Called with a message if writing the checkpoint must be retried, or if the job is skipped because a later period is
-        #: already done.
+        #: Called with each warning, for example if the job is skipped because a later period is already done.
         self.tell: Callable[[str], object] = partial(self.contender.calls.scope.log.write, "warning", "%s")
         #: The latest completed period, as of the last read of the checkpoint key. None if there is none.
         self.latest: str | None = None
@@ -93,13 +103,37 @@ class Job:
         """Raise TypeError if this job cannot be used as a decorator."""
         if self._every is None:
             problem = f"a decorated function would run only for the fixed period {self._period!r}, and never again"
-            raise TypeError(f'{problem}: pass an interval in place of the period, such as every="1h"')
+            raise TypeError(f'{problem}: replace the period with the keyword `every`, as in every="1h"')
+
+    def warn_of_discarded_result(self) -> None:
+        self._warn_once(
+            "discarded",
+            f"the block of the job {self._display_name} runs on every machine, because the result of `once` is discarded: "
+            "write `with client.once(...) as is_mine:`, and then `if is_mine:`; if you do not need the result, write `as _`",
+        )
+
+    def _warn_of_interval(self) -> None:
+        if (match := _INTERVAL.fullmatch(self._period)) is not None:
+            interval = "".join(match.groups()).lower()
+            self._warn_once(
+                "interval",
+                f"the job {self._display_name} runs once and never again, because {self._period!r} is the name of a fixed "
+                f'period; to repeat the job, pass every="{interval}" (`hraft once`: --every {interval}) instead, and delete '
+                f"the key {self.contender.display_name}",
+            )
+
+    def _warn_once(self, kind: str, message: str) -> None:
+        logged = _logged_warnings(os.getpid(), self._key)
+        if kind not in logged:
+            logged.add(kind)
+            self.tell(message)
 
     async def enter(self, block: Scope) -> bool:
         """Begin a `with` block, and return whether this client must run the job.
 
         True means that this client holds the job's lock. False means that the period is already done, and the lock is not held.
         """
+        self._warn_of_interval()
         return await self.contender.begin_block(block, lambda: self._wait_for_turn(block))
 
     async def _wait_for_turn(self, block: Scope) -> bool:
@@ -132,7 +166,8 @@ class Job:
             if self._covers(self.latest):
                 break
         if self.latest != self._period:
-            self.tell(f"skipped the period {self._period!r} of {self._display_name}, because {self.latest!r} is done already")
+            skipped = f"skipped the period {self._period!r} of {self._display_name}, because {self.latest!r} is done already"
+            self.tell(f"{skipped}; if that is wrong, correct the key {self.contender.display_name}")
         return False
 
     async def finish(self, has_succeeded: bool) -> None:
@@ -239,6 +274,8 @@ class JobRun(JobHandle):
         return await self._job.contender.txn([Put(key, value)])
 
     async def __aenter__(self) -> bool:
+        if is_result_discarded():
+            self._job.warn_of_discarded_result()
         return await self._job.enter(self._job.contender.new_block())
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from importlib import import_module
+from inspect import signature
 
 from hraft.client.drivers.forks import delaying_exit
 from hraft.client.errors import Closed
@@ -39,8 +39,15 @@ async def finish_callback(scope: Scope, result: Awaitable[object], name: str) ->
 def log_failure(scope: Scope, name: str, error: Exception) -> None:
     """Log the exception being handled. `Closed` is ignored, because it only means that the application closed its client."""
     if not isinstance(error, Closed):
-        # `EventLog` writes nothing unless `logging` has been imported. Import it, so that an application that does not use
-        # `logging` also sees this error.
-        import_module("logging")
         with suppress(Exception):  # A logging handler can itself raise an exception.
             scope.log.write("exception", "%s has failed", name)
+
+
+def check_on_lost(scope: Scope, callback: Callable[[], object]) -> None:
+    """Log a warning if `callback` cannot be called without arguments. Otherwise, only a real loss would reveal the mistake."""
+    try:
+        signature(callback, follow_wrapped=False).bind()
+    except TypeError as error:
+        scope.log.write("warning", "on_lost needs a function without arguments, as in on_lost(stop): %s", error)
+    except ValueError:  # Some built-in functions have no signature.
+        pass

@@ -30,14 +30,17 @@ class EventLog:
     def write(self, level: str, text: str, *values: object) -> None:
         """Log a message without rate limiting. `level` is the name of a logger method, such as "warning".
 
-        Nothing is logged unless `logging` has been imported. This module does not import it, because short scripts should not pay
-        for the import. If `logging` is imported but not configured, as in a new FastAPI service, Python prints warnings to
-        stderr.
+        `logging` is imported only for a warning or an error, because short scripts should not pay for the import. If the program
+        has not configured `logging`, Python prints these messages to stderr.
         """
-        logging = sys.modules.get("logging")
-        if logging is not None and self.is_enabled:
-            with delaying_forks():
-                getattr(logging.getLogger("hraft"), level)(text, *values)
+        if not self.is_enabled or (level == "info" and "logging" not in sys.modules):
+            return
+        with delaying_forks():
+            try:
+                import logging
+            except (ImportError, OSError):  # The interpreter is exiting, or has no free file descriptor.
+                return
+            getattr(logging.getLogger("hraft"), level)(text, *values)
 
     def failed(self, url: str, reason: str, urls: Iterable[str]) -> None:
         """Record that the node at `url` has failed to serve a request. Log a warning if all nodes in `urls` are failing."""

@@ -229,7 +229,7 @@ async def close(program: Program, random: Random) -> None:
     closed_at_seconds = float("inf")
 
     async def wait_for_job() -> None:
-        async with client.once(name, "1"):
+        async with client.once(name, "1") as _:
             raise Closed("the first client has lost the lock")
 
     async def follow() -> None:

@@ -166,7 +166,7 @@ def win_election(store):
 
 def finish_job(store):
     async def job():
-        async with store.client.once("p/maintenance", "2027-03"):
+        async with store.client.once("p/maintenance", "2027-03") as _:
             pass
 
     store.done(job())

@@ -150,7 +150,7 @@ def test_whatever_would_run_without_the_lock_is_rejected(client, decorator):
     right, wrong = right_and_wrong_kind(client)
     decorator(partial(right, 1))
     for each in (wrong, partial(wrong, 1), generator, async_generator, Task(), Task, staticmethod(right), None):
-        with pytest.raises(TypeError, match="hraft's decorator goes innermost"):
+        with pytest.raises(TypeError, match="hraft's decorator goes directly above"):
             decorator(each)
 
 

@@ -22,6 +22,29 @@ class TwoClustersTests(ClientTestCase):
             self.assertIn("the nodes belong to two clusters: http://node2:11000", str(refused))
         self.assertEqual([], self.cluster.received)
 
+    def warnings_of_mirrors(self, *clusters):
+        self.cluster.clusters = dict(zip(self.cluster.nodes, clusters, strict=True))
+        warnings = []
+        self.client._caller.log.write = lambda level, text, *values: warnings.append(text % values)
+        self.mirrors = [self.done(self.client.mirror(prefix).__aenter__()) for prefix in "ab"]
+        self.cluster.advance(0)
+        return warnings
+
+    def test_the_first_mirror_warns_of_another_cluster_even_if_a_node_is_down(self):
+        self.cluster.kill(1)
+        [warning] = self.warnings_of_mirrors(FIRST, FIRST, OTHER)
+        self.assertIn("http://node0:11000 and http://node2:11000 belong to different clusters", warning)
+
+    def test_a_mirror_does_not_warn_of_a_paused_node(self):
+        self.cluster.claims[self.cluster.nodes[2]] = {"is_paused": True}
+        self.assertEqual([], self.warnings_of_mirrors(FIRST, FIRST, RESTORED))
+
+    def test_the_first_write_makes_its_own_check_while_that_of_a_mirror_waits(self):
+        self.cluster.stopped.add(self.cluster.nodes[1])
+        self.assertEqual([], self.warnings_of_mirrors(FIRST, FIRST, OTHER))
+        self.cluster.stopped.clear()
+        self.assertEqual("two_clusters", self.fails(Refused, self.client.put("a", "1")).code)
+
     def test_endpoints_that_do_not_respond_are_not_compared(self) -> None:
         """A node that is down or stopped delays the first write for a moment only."""
         self.cluster.clusters = dict.fromkeys(self.cluster.nodes, FIRST)

@@ -266,5 +266,5 @@ def test_two_schedulers_run_a_decorated_job_once_in_each_period(cluster, record_
     assert set() == {began for began, ended in calls if began == ended} - set(periods)
     # A call that the outage has delayed may be skipped, but only because a later period has run in the meantime.
     assert [] == [(began, ended) for began, ended in calls if not any(began <= each and ran <= ended for each, ran in runs)]
-    assert "hraft's decorator goes innermost" in worker.log()
+    assert "hraft's decorator goes directly above" in worker.log()
     record_property("periods", f"{len(periods)} run, {periods[-1] - periods[0] + 1 - len(periods)} without a run")

@@ -23,7 +23,9 @@ def address(cluster):
 
 def output_of(cluster, address, *words):
     environment = {**cluster.environment, "HRAFT_ENDPOINTS": address}
-    return subprocess.check_output([sys.executable, *words], env=environment, text=True, timeout=PATIENCE_SECONDS)
+    return subprocess.check_output(
+        [sys.executable, *words], env=environment, stderr=subprocess.STDOUT, text=True, timeout=PATIENCE_SECONDS
+    )
 
 
 @in_thread
@@ -103,3 +105,62 @@ def test_the_examples_and_the_command_share_their_periods(cluster, address):
     assert "cron\n" == output_of(cluster, address, *command, "backup", "--", "echo", "cron")
     assert "closing 1\nsending the report\n" == output_of(cluster, address, "-c", source)
     assert "" == output_of(cluster, address, *command, "report", "--", "echo", "cron")
+
+
+JOBLIB = """
+from joblib import Parallel, delayed
+from hraft import BlockingClient
+
+client = BlockingClient()
+
+@client.lock("gpu")
+def work():
+    return client.lock("gpu").holder() is not None
+
+@client.once("report", every="9999w")
+def report():
+    return True
+
+print([Parallel(n_jobs=2)(delayed(each)() for _ in range(4)).count(True) for each in (work, report)])
+"""
+
+
+def test_joblib_runs_the_decorated_functions_of_a_script(cluster, address):
+    assert "[4, 1]\n" == output_of(cluster, address, "-c", JOBLIB)
+
+
+MODELS = """
+from django.db import models
+
+class Account(models.Model):
+    pass
+
+class Bill(models.Model):
+    account = models.ForeignKey(Account, models.CASCADE)
+"""
+DJANGO = """
+import django, django.conf, django.core.management
+
+database = dict(ENGINE="django.db.backends.sqlite3", NAME=":memory:")
+django.conf.settings.configure(INSTALLED_APPS=["shop"], DATABASES=dict(default=database))
+django.setup()
+django.core.management.call_command("migrate", run_syncdb=True, verbosity=0)
+from shop.models import Account, Bill
+from shop.tasks import charge_rent, client
+
+try:
+    charge_rent()  # The database checks the foreign key at the commit.
+except django.db.IntegrityError:
+    print(client.get("rent/once"))
+Account.objects.create(id=1)
+charge_rent(), charge_rent()
+print(Bill.objects.count())
+"""
+
+
+def test_a_period_is_not_done_if_djangos_commit_fails(cluster, address, tmp_path):
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/models.py").write_text(MODELS)
+    (tmp_path / "shop/tasks.py").write_text(example("client.md", "def charge_rent(").replace('"1w"', '"9999w"'))
+    (tmp_path / "main.py").write_text(DJANGO)
+    assert "None\n1\n" == output_of(cluster, address, tmp_path / "main.py")

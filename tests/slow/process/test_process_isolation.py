@@ -193,6 +193,27 @@ def test_as_an_error_it_prevents_the_write(hraft_node):
     with pytest.raises(UserWarning):
         client.delete_prefix("cfg/")
 
+def put_under_lock():
+    with lock:
+        lock.put("cfg/size", "1")
+
+writes = [
+    lambda: client.delete_prefix("cfg/"), lambda: client.delete("cfg/size"), lambda: client.increment("cfg/size"),
+    lambda: client.txn(then=[hraft.Delete("cfg/size")]), lambda: asyncio.run(aio.put("cfg/size", "1")), put_under_lock,
+]
+
+@pytest.mark.parametrize("write", writes)
+def test_a_write_is_not_sent(hraft_node, write):
+    with pytest.warns(UserWarning), pytest.raises(RuntimeError, match="hraft_isolate = true"):
+        write()
+    assert [pair.text for pair in explicit.items()] == ["99"]
+
+def test_a_release_is_sent(request):
+    lock.acquire()
+    request.getfixturevalue("hraft_node")
+    lock.release()
+    assert explicit.lock("lock").holder() is None
+
 def test_other_clients_do_not_warn(hraft_node):
     with hraft.BlockingClient() as new:
         assert (new.count(), explicit.count()) == (0, 1)

@@ -151,6 +151,14 @@ class ValueParser:
         is_truth_value = bool in self._scalars and text.strip().lower() in _BOOLEANS
         return is_truth_value or _NOT_A_STRING.fullmatch(text.strip()) is not None
 
+    def may_mean_false(self, text: str) -> bool:
+        """Return whether `text`, which stays a string, may have been meant as False."""
+        word = text.strip().lower()
+        if bool in self._scalars:
+            return self._takes_text and text not in self.choices and _BOOLEANS.get(word) is False
+        # Without a declared type, words such as "no" and "f" are too often ordinary text.
+        return self.is_any and word in ("false", "off", "0")
+
     def may_be_text(self, value: bytes, result: object) -> bool:
         """Return whether `value` was parsed into a different `result`, although the field would also accept it as a string."""
         return self._takes_text and not self._is_bytes and (not isinstance(result, str) or result.encode() != value)
