@@ -370,7 +370,9 @@ class Calls:
             watches = tuple(self._new_watches)
             for watch in watches:
                 await watch.mark_before_write(deadline, self._scope, watches)
-                self._new_watches.pop(watch, None)
+                # A watch that has not connected stays, because its `with` block would discard the recorded revision.
+                if watch.revision is not None or watch.marked_revision is None or watch.is_closed:
+                    self._new_watches.pop(watch, None)
         if self._sessions is None:
             return await self._call(replace(request, is_write=True, is_repeatable=False), deadline)
         return await self._sessions.write(replace(request, is_write=True), deadline, self._scope)

@@ -32,6 +32,7 @@ RIGHT = [
     'assert client.put("k", "") and client.get("k") and not client.get("missing")',
     'assert not client.lock("L").holder() and not client.elect("E").leader()',
     'client.lock("L").release()',
+    'if sys.version_info >= (3, 14):\n def stop() -> OnlyForTypeCheckers: pass\n client.lock("L").on_lost(stop)',
     'client.lock("L").on_lost(print), client.lock("L").on_lost(lambda reason=None: None)',
     'with client.once("J", "1") as _: pass',
     'async with aio.once("J", "2027-w3") as is_mine: assert is_mine',
@@ -111,7 +112,7 @@ def run(node, client):  # noqa: F811
         return asyncio.run(read())
 
     names = {name: getattr(hraft, name) for name in ("Compare", "Delete", "Put", "Txn")}
-    names.update(client=client, setting=setting, asyncio=asyncio, Any=Any)
+    names.update(client=client, setting=setting, asyncio=asyncio, Any=Any, sys=sys)
 
     async def run_in_loop(code):
         async with hraft.AsyncioClient(node.url) as names["aio"]:

@@ -124,6 +124,15 @@ class WatchTests(ClientTestCase):
         self.cluster.advance(1, 0.05)
         self.assertEqual(self.successResultOf(written).revision, self.successResultOf(change).revision)
 
+    def test_a_block_that_is_connecting_gets_a_write_that_overtakes_it(self):
+        watch = self.client.watch("a")
+        self.done(self.client.put("b", "before the block"))
+        self.cluster.faults.append(self.delay(0.1))
+        entered = self.begin(watch.__aenter__())
+        written = self.done(self.client.put("a", "1"))
+        self.cluster.advance(1, 0.05)
+        self.assertEqual(written.revision, self.done(self.successResultOf(entered).__anext__()).revision)
+
     def test_one_read_gives_all_new_watches_their_start(self):
         watches = [self.client.watch("a") for _ in range(5)]
         written = self.done(self.client.put("a", "1"))

@@ -49,5 +49,5 @@ def check_on_lost(scope: Scope, callback: Callable[[], object]) -> None:
         signature(callback, follow_wrapped=False).bind()
     except TypeError as error:
         scope.log.write("warning", "on_lost needs a function without arguments, as in on_lost(stop): %s", error)
-    except ValueError:  # Some built-in functions have no signature.
+    except Exception:  # Some built-in functions have no signature, and from Python 3.14 on, an annotation can raise an error.
         pass
