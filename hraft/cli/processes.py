@@ -125,9 +125,26 @@ def signal_all(number: signal.Signals, command_pid: int | None, spared_pids: Col
 
     Without /proc, the descendants cannot be listed, so only `command_pid` gets the signal. Pass None if the command has exited.
     """
+    parent_pids = parents_of_protected() if number == signal.SIGTERM else set()
     for pid in _descendants() or ([] if command_pid is None else [command_pid]):
-        if pid not in spared_pids:
+        if pid not in spared_pids and pid not in parent_pids:
             send_signal(pid, number)
+    terminate_parents(parent_pids.difference(spared_pids))
+
+
+def terminate_parents(pids: Collection[int]) -> None:
+    """Send one SIGTERM to each of these parents of protected processes, from another process group.
+
+    Before version 1.9.13, sudo does not pass on a signal that comes from its own process group, which is also that of hraft.
+    """
+    if not pids:
+        return
+    try:
+        command = ["/bin/sh", "-c", 'kill -TERM "$@"', "sh", *map(str, pids)]
+        subprocess.run(command, start_new_session=True, stderr=subprocess.DEVNULL, check=False)
+    except OSError:
+        for pid in pids:
+            send_signal(pid, signal.SIGTERM)
 
 
 def send_signal(pid: int, number: signal.Signals) -> None:

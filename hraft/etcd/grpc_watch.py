@@ -140,6 +140,8 @@ class WatchStream(LongLivedStream):
         """Send the client the revision up to which all events of this stream's watches have been sent.
 
         Send nothing if one of the watches lags behind. The client then has to repeat its request.
+
+        The response must never overtake an event: Kubernetes then serves consistent lists of that revision from its cache.
         """
         error = error_in(await self._ask(message))
         if error is not None:

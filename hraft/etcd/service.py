@@ -112,7 +112,11 @@ from hraft.web.routing import Endpoint
 from hraft.web.store.leases import LeaseClock
 
 #: The etcd version that is reported to clients. Clients use it to choose the URL paths and the format of their requests.
-ETCD_VERSION: Final = "3.5.0"
+#: The Kubernetes API server sends progress requests from 3.5.13 on, and kubeadm requires 3.5.24. The status of 3.6 has fields
+#: that hraft lacks.
+ETCD_VERSION: Final = "3.5.24"
+#: etcd reports the version of a cluster without its patch number.
+ETCD_CLUSTER_VERSION: Final = "3.5.0"
 _LEASE_TTL_SECONDS = 9_000_000_000
 _SHORTEST_LEASE_SECONDS = 2
 

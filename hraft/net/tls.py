@@ -16,6 +16,7 @@ from OpenSSL import SSL, crypto
 from twisted.internet.error import ConnectError, ConnectionDone, ConnectionLost
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import (
@@ -226,6 +227,8 @@ def explain_error(error: BaseException | None) -> str:
     """Return an explanation of a connection error, or the message of any other error."""
     if isinstance(error, ConnectError) and error.osError:
         return socket_error_text(error.osError).lower()
+    if isinstance(error, ConnectError) and any(isinstance(each, Failure) for each in error.args):
+        return "the connection failed"
     if isinstance(error, ConnectionDone | ConnectionLost):
         return "closed by the other side"
     message = _openssl_message(error)

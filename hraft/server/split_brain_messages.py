@@ -53,9 +53,10 @@ def shutdown_advice(own: ClusterClaim, other: ClusterClaim) -> str:
         keep,
         "No node will start with this directory again.",
         *_origins(own, other),
+        "Run `hraft doctor` before you choose a cluster.",
+        "To continue with this data, stop all nodes of the other cluster, and run `hraft recover`.",
         "To join the other cluster, move this directory away, run `hraft members replace` if this node was a member there, and "
         "start the node with an empty data directory.",
-        "To continue with this data instead, stop all nodes of the other cluster, and run `hraft recover`.",
         "For a staging copy, run `hraft recover`, and remove that cluster's addresses from --join.",
         f"See {MANUAL}",
     ]

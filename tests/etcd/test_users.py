@@ -48,7 +48,7 @@ class UserSite:
 def test_a_login() -> None:
     """The token is used as it is. Clients can get one, and the version and the members, without a token."""
     site = UserSite()
-    assert site.ask("/version", {}, method="GET").json()["etcdserver"] == "3.5.0"
+    assert site.ask("/version", {}, method="GET").json()["etcdserver"] == "3.5.24"
     token = site.ask("auth/authenticate", {"name": "admin", "password": "sesame:street"}).json()["token"]
     assert site.ask("kv/range", {"key": b64("other/a")}, token).json()["count"] == "1"
 

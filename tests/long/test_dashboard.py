@@ -300,3 +300,43 @@ def test_a_browser_logs_in(cluster: ProcessCluster, browser: Any) -> None:
     assert 401 == node.ask("GET", "/").json()["status"]
     for each in (looker, limited, wrong):
         assert [] == [words for words in each.complaints if "403" not in words and "401" not in words]
+
+
+def test_folders_and_keys_have_addresses_that_work_as_links_and_with_the_back_button(cluster, browser):
+    [node] = cluster.start(1)
+    for number, name in enumerate([b"<img src=x onerror=alert(1)>&key=%41 +#", b"\xff\n"]):
+        node.ask("PUT", f"/v1/kv/web/{quote(name, safe='')}", b"x" * (number + 2))
+    sender = DashboardTab(browser, node.http_address)
+    sender.page.click("#key-list button:text-is('web/')")
+    sender.wait_for("#keys-note", "2 keys with this prefix")
+    assert sender.page.url.endswith("/#prefix=web/")
+    for number in range(2):
+        sender.page.locator("#key-list button").nth(number).click()
+        receiver = DashboardTab(browser, node.http_address)
+        receiver.page.goto("about:blank")
+        receiver.page.goto(sender.page.url)
+        receiver.wait_for("#value-about", f"{number + 2} bytes")
+        assert sender.text("#value-title") == receiver.text("#value-title")
+        assert 0 == receiver.page.locator("img[src=x]").count()
+        receiver.page.click("#value-close")
+        receiver.page.wait_for_url("**/#prefix=web/")
+        sender.page.go_back()
+        sender.page.wait_for_selector("#value", state="hidden")
+    sender.page.go_back()
+    sender.wait_for("#key-list", "web/")
+    assert [] == sender.complaints
+
+
+def test_broken_json_replaces_a_json_object_only_after_a_confirmation(cluster, browser):
+    [node] = cluster.start(1)
+    node.ask("PUT", "/v1/kv/db", b'{"host": "db1"}')
+    tab = DashboardTab(browser, node.http_address)
+    answers = ["dismiss", "accept"]
+    tab.page.on("dialog", lambda dialog: getattr(dialog, answers.pop(0))())
+    tab.page.click("#key-list button")
+    tab.wait_for("#value-about", "version 1")
+    for host in ("db2", "db3"):
+        tab.page.fill("#value-text", f'{{"host": "{host}",}}')
+        tab.page.click("#value-save")
+    tab.wait_for("#key-list", "db3")
+    assert ([], 2) == (answers, node.ask("GET", "/v1/kv/db").json()["version"])

@@ -109,6 +109,13 @@ class Child:
             await self._end()
             raise
 
+    def has_left_process_group(self) -> bool:
+        """Return whether the command runs in another process group than hraft, as `timeout` does."""
+        try:
+            return os.getpgid(self._pid) != os.getpgrp()
+        except OSError:  # The command has exited.
+            return False
+
     def _end(self) -> Deferred[int]:
         end: Deferred[int] = Deferred()
         self._waiting.append(end)
@@ -130,8 +137,8 @@ class Child:
             parent_pids = processes.parents_of_protected()
             # Kill the other processes first. A script would otherwise start its next step when its protected job has ended.
             self._signal_all(signal.SIGKILL, parent_pids)
+            processes.terminate_parents(parent_pids)
             for pid in parent_pids:
-                processes.send_signal(pid, signal.SIGTERM)
                 processes.send_signal(pid, signal.SIGCONT)
             self._begin_relay()
         self._kill_at_seconds = self._reactor.seconds()
@@ -244,11 +251,11 @@ class Child:
             self.lose()
 
 
-def leave_terminal_signals_to_child(is_running: Callable[[], bool], end: Callable[[int], None]) -> None:
-    """Call `end(number)` on SIGINT and SIGQUIT, unless the signal comes from the terminal while the user's command is running.
+def leave_terminal_signals_to_child(reaches_command: Callable[[], bool], end: Callable[[int], None]) -> None:
+    """Call `end(number)` on SIGINT and SIGQUIT, unless the signal comes from the terminal and also reaches the command.
 
-    The terminal sends Ctrl-C and Ctrl-\\ to the command, too, and the command decides what they mean. An interactive shell, for
-    example, keeps running.
+    The terminal sends Ctrl-C and Ctrl-\\ to the whole process group, and the command decides what they mean. An interactive
+    shell, for example, keeps running.
 
     Call this before the first request, because a request may start threads. The signals are blocked only in the calling thread
     and in the threads that it starts afterwards. On systems without sigwaitinfo (macOS), this function does nothing.
@@ -261,7 +268,7 @@ def leave_terminal_signals_to_child(is_running: Callable[[], bool], end: Callabl
         while True:
             found = signal.sigwaitinfo(numbers)
             is_from_terminal = found.si_code > 0
-            if not (is_from_terminal and is_running()):
+            if not (is_from_terminal and reaches_command()):
                 end(found.si_signo)
 
     signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
@@ -417,12 +424,16 @@ class CommandRunner:
         self._command = command
         self._warn = warn
         self._is_started = False
+        self._child: Child | None = None
 
     def prepare(self) -> None:
         """Set up the handling of SIGINT and SIGQUIT. Call this before the first request, which may start threads."""
         from hraft.cli.reactor import end
 
-        leave_terminal_signals_to_child(lambda: self._is_started, end)
+        leave_terminal_signals_to_child(self._gets_terminal_signals, end)
+
+    def _gets_terminal_signals(self) -> bool:
+        return self._is_started and not (self._child is not None and self._child.has_left_process_group())
 
     async def run(self, held: Contender, **variables: str) -> int | None:
         """Run the command, and return its exit code, or None if it was terminated because the lock was lost or about to expire.
@@ -436,6 +447,7 @@ class CommandRunner:
         # Set the flag before starting the command, because the command may already receive Ctrl-C before `Child()` returns.
         self._is_started = True
         child = Child(reactor, self._command, environment, lease.ttl_seconds, lambda: lease.remaining_seconds, self._warn)
+        self._child = child
         held.on_lost(child.lose)
         code = await child.ended()
         return None if child.is_lost else code

@@ -41,7 +41,7 @@ def check_function(function: object, *, is_async: bool) -> None:
     elif inspect.iscoroutinefunction(inner) == is_async:
         return
     elif is_async:
-        problem = f"{inner.__qualname__} is a plain function, which needs a BlockingClient"
+        problem = f"{inner.__qualname__} is a plain function, which needs a BlockingClient (or make it an `async def` function)"
     else:
         problem = f"{inner.__qualname__} is an `async def` function, which needs an AsyncioClient or a TwistedClient"
     raise TypeError(f"{problem}; if there are several decorators, {_ORDER}")

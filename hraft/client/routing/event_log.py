@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterable
 
 from hraft.client.drivers.forks import delaying_forks
+from hraft.cluster_identity import has_same_ids
 
 _QUIET_SECONDS = 60.0
 
@@ -69,6 +70,8 @@ class EventLog:
         """Log that the client has switched to another cluster. Behind a load balancer, that can happen with each request."""
         if self._is_due("moved"):
             text = "this client has left cluster %s, and now uses cluster %s at %s (these are fingerprints, and not cluster ids)"
+            if has_same_ids(old_cluster, new_cluster):
+                text += "; one of the two comes from a restore or a recovery"
             self.write("warning", text, old_cluster, new_cluster, url)
 
     def watch_resumed(self, old_url: str, url: str, revision: int | None) -> None:

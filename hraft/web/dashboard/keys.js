@@ -1,5 +1,6 @@
 // The key browser. It lists the folders and keys under a prefix, one page at a time, and reloads when the store changes.
 
+import { writeAddress } from './address.js';
 import { announce, byId, countOf, make, say } from './elements.js';
 import { bytesOf, hex, inQuery, isTypable, keyBytes, nameOf, shownKey, visible } from './names.js';
 import { hasLeader } from './state.js';
@@ -58,6 +59,11 @@ export class Keys {
   }
 
   find(name) {
+    writeAddress(name);
+    return this.list(name);
+  }
+
+  list(name) {
     this.name = name;
     this.prefix = inQuery(name);
     this.folder = (name.key ?? '').replace(/[^/]*$/, '');

@@ -1,10 +1,11 @@
 // The dashboard's entry point. It creates the components of the page, and passes them each update from the event stream.
 
+import { readAddress, writeAddress } from './address.js';
 import { announce, byId, linkTo, make, say, sentence, timeOf } from './elements.js';
 import { Connection } from './connection.js';
 import { Keys } from './keys.js';
 import { Locks } from './locks.js';
-import { visible } from './names.js';
+import { inQuery, visible } from './names.js';
 import { Overview } from './overview.js';
 import { Rights } from './rights.js';
 import { hasAlarm, stateOf } from './state.js';
@@ -16,10 +17,27 @@ const ICONS = { warning: 'icon-warning.svg', bad: 'icon-bad.svg' };
 const overview = new Overview();
 const rights = new Rights();
 const values = new Values(() => keys.load(keys.after), rights);
-const keys = new Keys((record, prefix) => values.open(record, prefix, keys.level), rights);
+const keys = new Keys((record, prefix) => {
+  writeAddress(keys.name, record);
+  values.open(record, prefix, keys.level);
+}, rights);
 const locks = new Locks(rights);
 let nodeName = location.host;
 let hadSplitBrain = false;
+let hasFigures = false;
+
+// Show the prefix and the key that the address names, after a link or the browser's back button has changed it.
+function followAddress() {
+  const { prefix, key } = readAddress();
+  values.dialog.close();
+  if (locks.isOpen) return;
+  if (inQuery(prefix) !== keys.prefix) keys.list(prefix);
+  if (key) values.open(key, prefix, keys.level);
+}
+addEventListener('hashchange', followAddress);
+values.dialog.addEventListener('close', () => {
+  if (!values.dialog.open && readAddress().key) writeAddress(keys.name);
+});
 
 // Show the cluster state in the status line, the page title and the tab's icon.
 function showState([kind, words]) {
@@ -40,6 +58,9 @@ const connection = new Connection({
     showState(stateOf(figures));
     if (!byId('details').hidden) keys.refresh(figures);
     locks.refresh(figures);
+    // A linked key can be shown only when the read level and the user's permissions are known.
+    if (!hasFigures && location.hash) rights.load().then(followAddress);
+    hasFigures = true;
     // Reload the user's permissions when a split brain ends, because the node may have refused that request during the split
     // brain.
     if (hadSplitBrain && !hasAlarm(figures, 'split_brain')) learnRights();

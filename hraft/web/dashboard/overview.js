@@ -3,6 +3,7 @@
 import { byId, countOf, duration, linkTo, make, number, say, sign, size, timeOf } from './elements.js';
 import { Chart } from './chart.js';
 import { History } from './history.js';
+import { ask } from './keys.js';
 import { SILENT_MS, hasLeader, isDown, isMember, listed, membersLine, needsDoctor } from './state.js';
 
 const EVENTS_COUNT = 200;
@@ -10,7 +11,9 @@ const OLD_MS = 5000;
 // The store size is highlighted from this fraction of the quota, the threshold of the Prometheus alert HraftStoreFillsUp.
 const QUOTA_SHARE = 0.8;
 const ASK_DOCTOR = 'run `hraft doctor` before you stop a node, because the other cluster may be the only one that works';
-const RESTART_WARNING = 'do not restart a node of the cluster that you want to keep';
+const RESTART_WARNING = 'Do not restart a node of the cluster that you want to keep.';
+// Return the strings and elements for a text in which backticks enclose commands.
+const withCode = (text) => text.split('`').map((part, index) => (index % 2 ? make('code', { textContent: part }) : part));
 // Quote a string, if necessary, so that a shell treats it as one argument.
 const shellWord = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 const KINDS = {
@@ -55,6 +58,7 @@ export class Overview {
     this.table(figures);
     this.unreachable(figures);
     this.alarms(figures);
+    this.formerSplitBrain();
   }
 
   // Show why this node is not a member, and the last responses of the nodes that it contacts to join.
@@ -171,11 +175,29 @@ export class Overview {
       // `hraft doctor` instead.
       let solution = advice;
       if (kind === 'foreign_member' && needsDoctor(figures)) solution = ASK_DOCTOR;
-      if (kind === 'split_brain' && !isWorking) solution = `${RESTART_WARNING}, and ${ASK_DOCTOR}`;
+      if (kind === 'split_brain' && !isWorking) solution = ASK_DOCTOR;
+      const warning = kind === 'split_brain' ? `${RESTART_WARNING} ` : '';
       return make('div', { className: kind === 'split_brain' ? 'banner bad' : 'banner', attributes: { role: 'alert' } },
-        make('strong', { textContent: `Alarm ${kind} on ${listed(members)}:` }), ` ${detail}. Solution: ${solution}.`);
+        make('strong', { textContent: `${warning}Alarm ${kind} on ${listed(members)}:` }), ...withCode(` ${detail}. Solution: ${solution}.`));
     });
     byId('alarms').replaceChildren(...banners);
+  }
+
+  // After a split brain has ended, warn that the directories of the other cluster must be kept.
+  async formerSplitBrain() {
+    if (this.isDiscovering || document.hidden) return;
+    this.isDiscovering = true;
+    const discovery = await ask('v1/discovery').catch(() => null);
+    this.isDiscovering = false;
+    const addresses = discovery?.claim?.former_other_addresses;
+    if (!addresses || !this.isNew('former', addresses)) return;
+    const banner = byId('former-split-brain');
+    banner.hidden = !addresses.length;
+    banner.replaceChildren(
+      make('strong', { textContent: 'A split brain has ended. ' }),
+      `Keep the data directory of each node of the other cluster (${listed(addresses)}): it may have the only copy of acknowledged writes.`,
+      ...withCode(' Run `hraft doctor` before you replace a node.'),
+    );
   }
 
   // Return whether `value` differs from the last value passed for `name`. Alerts are rebuilt only when they change, because

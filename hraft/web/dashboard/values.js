@@ -38,9 +38,11 @@ export class Values {
   }
 
   async read(level) {
+    const { name } = this;
     try {
       // Request the range that contains only this key: it ends at the key followed by a zero byte.
       const page = await ask(`v1/kv?start=${inQuery(this.name)}&end=${inQuery(this.name)}%00${level}`);
+      if (name !== this.name) return; // The dialog shows another key by now.
       if (page.kvs.length) this.show(page.kvs[0]);
       else this.isGone();
     } catch (error) {
@@ -57,6 +59,7 @@ export class Values {
     byId('value-title').textContent = isNew ? 'New key' : shownKey(this.name);
     byId('value-key').readOnly = !isNew;
     byId('value-text').value = record?.value ?? '';
+    this.confirmedText = null;
     this.shown = record?.value ?? '';
     byId('value-text').readOnly = isReadOnly;
     byId('value-text').hidden = byId('value-label').hidden = isReadOnly && !isText;
@@ -79,8 +82,13 @@ export class Values {
   }
 
   async save() {
+    const text = byId('value-text').value;
+    if (parsed(this.shown) instanceof Object && parsed(text) === undefined && text !== this.confirmedText) {
+      if (!confirm('The old value is JSON, but the new value is not valid JSON. Save it anyway?')) return;
+      this.confirmedText = text;
+    }
     const name = this.name ?? this.typed;
-    const put = { ...name, value: withLineEnds(byId('value-text').value, this.shown), lease: this.record?.lease ?? undefined };
+    const put = { ...name, value: withLineEnds(text, this.shown), lease: this.record?.lease ?? undefined };
     await this.change(name, { put }, this.name ? 'Saved' : 'Created');
   }
 
@@ -157,6 +165,15 @@ export class Values {
     box.hidden = !words;
     box.textContent = words && `✕ ${words}`;
     byId('value-overwrite').hidden = byId('value-reload').hidden = true;
+  }
+}
+
+// Return the value of a JSON text, or undefined if the text is not valid JSON.
+function parsed(text) {
+  try {
+    return JSON.parse(text.trim());
+  } catch {
+    return undefined;
   }
 }
 

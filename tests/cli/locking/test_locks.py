@@ -7,6 +7,7 @@ import signal
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, NoReturn
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.task import Clock
@@ -103,6 +104,8 @@ def child_with_protected_process(monkeypatch: pytest.MonkeyPatch, ttl_seconds: f
     monkeypatch.setattr(processes, "start_program", lambda *_: SCRIPT)
     monkeypatch.setattr(processes, "start_reaper", lambda _: None)
     monkeypatch.setattr(processes, "send_signal", send_signal)
+    # No shell can be started, so that `send_signal` gets all signals.
+    monkeypatch.setattr(processes.subprocess, "run", Mock(side_effect=BlockingIOError))
     monkeypatch.setattr(processes, "_descendants", lambda: [SCRIPT, SUDO])
     monkeypatch.setattr(processes, "protected_processes", lambda: [processes.ProtectedProcess(JOB, SUDO, "job")])
     child = locks.Child(clock, ("script",), {}, ttl_seconds, lambda: ttl_seconds - clock.seconds(), lambda _: None)

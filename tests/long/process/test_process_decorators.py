@@ -102,7 +102,7 @@ def test_the_examples_and_the_command_share_their_periods(cluster, address):
     source = "\n".join([*examples, example("recipes.md", "def back_up("), "close_ledger(1), send_report(), back_up()"])
     source = source.replace('"1h"', '"9999w"').replace('"1d"', '"9999w"')
     command = ("-m", "hraft", "once", "--every", "9999w")
-    assert "cron\n" == output_of(cluster, address, *command, "backup", "--", "echo", "cron")
+    assert "cron\n" == output_of(cluster, address, *command, "web/backup", "--", "echo", "cron")
     assert "closing 1\nsending the report\n" == output_of(cluster, address, "-c", source)
     assert "" == output_of(cluster, address, *command, "report", "--", "echo", "cron")
 

@@ -234,3 +234,26 @@ def test_on_a_terminal(node: Node) -> None:
         terminal.expect("4 READY ")
     finally:
         terminal.close()
+
+
+def test_ctrl_c_with_a_command_that_leaves_the_process_group(node):
+    """`timeout` gets no signal from the terminal, so hraft must end it. A shell takes over the terminal, and must survive."""
+    terminal = Terminal(node)
+    try:
+        terminal.expect("0 READY ")
+        terminal.type("$LOCK timeout 1h sh -c 'echo job=$$.; exec sleep 600'\n")
+        job_pid = int(terminal.expect(r"job=\d+\.")[4:-1])
+        terminal.type("\x03")
+        terminal.expect("130 READY ")
+        with pytest.raises(ProcessLookupError):
+            os.kill(job_pid, 0)
+        terminal.type("PS1='IN''NER ' $LOCK bash --norc -i\n")
+        terminal.expect("INNER ")
+        terminal.type("sh -c 'echo u''p; read word'\n")
+        terminal.expect("up")
+        terminal.type("\x03")
+        terminal.expect("INNER ")
+        terminal.type("exit 5\n")
+        terminal.expect("5 READY ")
+    finally:
+        terminal.close()

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import re
-import shlex
+import shutil
 import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 from itertools import count
+from pathlib import Path
 
 import pytest
 
@@ -84,11 +85,34 @@ def test_the_recipe_with_30_workers_and_a_killed_leader(cluster):
     assert 2 == len(list(cluster.running()))
 
 
-def test_the_line_of_the_crontab(cluster):
-    """It prints nothing where the day is done, because cron would send that as a mail."""
+def test_the_crontab_works_with_only_the_variables_of_cron(cluster, tmp_path):
+    """The node has TLS and users. Only the addresses and the paths of the crontab are replaced."""
+    programs, files = tmp_path / "bin", tmp_path / "app"
+    programs.mkdir()
+    (programs / "hraft").symlink_to(Path(sys.executable).with_name("hraft"))
+    (programs / "backup").symlink_to(shutil.which("env"))
+    setup = """umask 077; bin/hraft certs ca app && bin/hraft certs node app n0 --host localhost --host 127.0.0.1 &&
+        bin/hraft users add app/users web --role write --write web/ --no-password &&
+        bin/hraft users token app/users web > app/web.token"""
+    subprocess.run(setup, shell=True, cwd=tmp_path, check=True)
+    tls = (f"--cert={files}/n0.pem", f"--key={files}/n0-key.pem", f"--cacert={files}/ca.pem")
+    node = cluster.node("--inmem", *tls, f"--auth=file:{files}/users").start()
+    wait_until(lambda: "elected leader" in node.log_of_process(), "the node serves")
+
+    crontab = re.search(r"(    \w+=.*\n)*    0 3 \* \* \* .*", RECIPES)[0]
+    crontab = re.sub(r"n\d\.example:11000", f"localhost:{node.http_port}", crontab)
+    *assignments, job = crontab.replace("/usr/local/bin", str(programs)).replace("/etc/app", str(files)).splitlines()
+    variables = {"PATH": "/usr/bin:/bin", "SHELL": "/bin/sh", "HOME": str(tmp_path), "LOGNAME": "web"}
+    variables.update(line.strip().split("=") for line in assignments)
+    done = subprocess.run(["/bin/sh", "-c", job.split(None, 5)[5]], env=variables, input="", capture_output=True, text=True)
+    assert (0, "") == (done.returncode, done.stderr)
+    assert "HRAFT_PERIOD=" in done.stdout
+
+
+def test_the_command_prints_nothing_where_the_day_is_done(cluster):
+    """Cron would send any output as a mail."""
     cluster.node("--inmem").start().wait_until_started()
-    words = shlex.split(re.search(r"\* \* \*  hraft (.*) /usr/local/bin/backup", RECIPES)[1])
-    code, period, errors = ended(start(cluster, *words, "printenv", "HRAFT_PERIOD"))
+    code, period, errors = ended(start(cluster, "once", "backup", "--every", "1d", "printenv", "HRAFT_PERIOD"))
     assert (0, "") == (code, errors)
     assert re.fullmatch(r"20\d\d-\d\d-\d\dT00:00:00Z\n", period)
     assert (0, "", "") == ended(start(cluster, "once", "backup", "--period", period.strip(), "echo", "again"))

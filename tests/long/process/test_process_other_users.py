@@ -38,16 +38,27 @@ os.kill = kill
 processes.GRACE_SECONDS = 1.0
 runpy.run_module("hraft", run_name="__main__")
 """
-#: Passes SIGTERM on to the job, as sudo does. The job prints its pid, the pid of its parent, and that of the outer script.
+#: Passes SIGTERM on to the job, as sudo does. Version 1.9.9 drops a signal from its own process group.
+#: The job prints its pid, the pid of its parent, and that of the outer script.
 SUDO = """
 import os, signal, subprocess, sys
 
 script = f"trap '{sys.argv[1]}' TERM; echo $$ $PPID {os.getppid()}; while :; do sleep 0.05; done 2> /dev/null"
-signal.signal(signal.SIGTERM, lambda *_: job.terminate())
-signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+awaited = [signal.SIGTERM, signal.SIGCHLD]
+signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
 job = subprocess.Popen(["sh", "-c", script, "other-user"], preexec_fn=lambda: signal.pthread_sigmask(signal.SIG_SETMASK, []))
-signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
-job.wait()
+
+def is_in_own_group(pid):
+    try:
+        return os.getpgid(pid) == os.getpgrp()
+    except ProcessLookupError:
+        return False
+
+while job.poll() is None:
+    found = signal.sigwaitinfo(awaited)
+    if found.si_signo == signal.SIGTERM and not (sys.argv[2] == "1.9.9" and is_in_own_group(found.si_pid)):
+        print("passed on", flush=True)
+        job.terminate()
 """
 #: The job's reactions to SIGTERM.
 EXITS, CONTINUES = "exit", ":"
@@ -57,10 +68,10 @@ LOCK, ONCE = ("lock", "job"), ("once", "job", "--period", "1")
 class Run:
     """An hraft command that runs a script. The script ignores SIGTERM, and runs a job with the stand-in for sudo."""
 
-    def __init__(self, node: Node, words: tuple[str, ...], reaction: str) -> None:
+    def __init__(self, node: Node, words: tuple[str, ...], reaction: str, version: str) -> None:
         self.environment = {**node.cluster.environment, "HRAFT_ENDPOINTS": f"http://{node.http_address}"}
         self.lock_name = "job/once" if words == ONCE else "job"
-        script = ("sh", "-c", 'trap "" TERM; "$@"; sleep 600', "sh", sys.executable, "-c", SUDO, reaction)
+        script = ("sh", "-c", 'trap "" TERM; "$@"; sleep 600', "sh", sys.executable, "-c", SUDO, reaction, version)
         self.process = subprocess.Popen(
             [sys.executable, "-c", HRAFT, *words, "--", *script],
             env=self.environment,
@@ -99,8 +110,8 @@ def node(cluster: ProcessCluster) -> Node:
 def start(node: Node) -> Iterator[Callable[..., Run]]:
     runs: list[Run] = []
 
-    def start(words: tuple[str, ...], reaction: str) -> Run:
-        runs.append(Run(node, words, reaction))
+    def start(words: tuple[str, ...], reaction: str, version: str = "1.9.13") -> Run:
+        runs.append(Run(node, words, reaction, version))
         return runs[-1]
 
     yield start
@@ -148,3 +159,17 @@ def test_watch_reports_the_job_that_it_leaves_behind(start) -> None:
     run = start(("watch", "key", "--reload"), CONTINUES)
     run.process.terminate()
     assert "still running" in run.report()
+
+
+@pytest.mark.parametrize("version", ["1.9.9", "1.9.13"])
+@pytest.mark.parametrize("cause", ["lost lock", "signal", "signal to watch"])
+def test_the_job_gets_exactly_one_sigterm(start, version, cause):
+    """Many programs take a second SIGTERM as the order to stop without cleaning up."""
+    run = start(("watch", "key", "--reload") if cause == "signal to watch" else LOCK, CONTINUES, version)
+    if cause == "lost lock":
+        run.break_lock()
+    else:
+        run.process.terminate()
+    run.report()
+    os.kill(run.job_pid, signal.SIGKILL)
+    assert b"passed on\n" == run.process.stdout.read()

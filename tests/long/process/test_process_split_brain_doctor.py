@@ -230,6 +230,7 @@ def test_the_dashboard_shows_the_pause_and_its_end(cluster):
         tab.wait_for("#unreachable", "hraft doctor")
         assert "members replace" not in tab.text("#unreachable")
         assert "stop the node at that address" not in tab.text("#alarms")
+        assert tab.text("#alarms").startswith("Do not restart") and "`" not in tab.text("#alarms")
         tab.picture("split-brain")
         tab.page.click("#to-locks")
         tab.wait_for("#locks-note", "The locks could not be read: split brain")
@@ -237,6 +238,7 @@ def test_the_dashboard_shows_the_pause_and_its_end(cluster):
         recovered.kill()
         tab.wait_for("#state", "Degraded")
         tab.wait_for("#keys-note", "1 key")
+        tab.wait_for("#former-split-brain", "may have the only copy")
         assert [] == [words for words in tab.complaints if not words.startswith("Failed to load resource")]
 
 

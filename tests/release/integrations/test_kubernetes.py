@@ -301,6 +301,19 @@ def start_quickly(kubernetes, source=SOURCE):
     kubernetes.wait_until_ready()
 
 
+def test_the_data_of_the_last_volume_survives_a_lost_majority(kubernetes):
+    start_quickly(kubernetes)
+    token = admin_token(kubernetes)
+    for method in ("PUT", "GET"):
+        ask(kubernetes.pods["hraft-2"], token, method, "/v1/kv/newest", PATIENCE_SECONDS)
+    for lost in ("hraft-0", "hraft-1"):
+        follow(kubernetes, *(line.replace("hraft-0", lost) for line in commands("A lost volume")[:2]))
+    follow(kubernetes, *commands("A lost majority"))
+    follow(kubernetes, *(line.replace("backup.jsonl", "recovered.jsonl") for line in commands("A restore")[1:]))
+    kubernetes.wait_until_ready()
+    assert "x" == ask(kubernetes.pods["hraft-1"], token, "GET", "/v1/kv/newest", PATIENCE_SECONDS)["value"]
+
+
 def update_slowly(kubernetes):
     """Follow the upgrade with the real delays, while a lock with the default ttl is held. Return what curl has seen."""
     with Clients(kubernetes, lock_ttl_seconds=15) as clients:
@@ -495,6 +508,18 @@ def test_a_real_api_server(run):
     report_ready(run)
     run(apply)
     assert f"{IMAGE}:2" == run(image)
+
+
+@pytest.mark.parametrize(
+    "options", ["", "&allowWatchBookmarks=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan"], ids=["watch", "list"]
+)
+def test_a_real_api_server_serves_a_watch_without_a_resource_version_and_a_streaming_list(run, options):
+    """Another resource has changed last, so the API server must ask the store for the progress of its own watch."""
+    run("kubectl create namespace prod && kubectl -n prod create secret generic other")
+    lines = run(f"kubectl get --raw '/api/v1/namespaces?watch=true&timeoutSeconds=4{options}'").splitlines()
+    events = [json.loads(line) for line in lines]
+    assert ("ADDED", "prod") in [(event["type"], event["object"]["metadata"].get("name")) for event in events]
+    assert bool(options) == any("k8s.io/initial-events-end" in line for line in lines)
 
 
 def report_ready(run):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
 from unittest.mock import patch
 
@@ -60,6 +61,45 @@ class ProgressTests(LastingTestCase):
         self.clock.pump([1] * 16)
         revision = self.node.state_machine.revision + 1
         self.assertEqual([(1, revision)], [(each.watch_id, each.header.revision) for each in self.responses(number)])
+
+    def test_a_progress_response_overtakes_no_event_of_any_watch_in_its_stream(self):
+        """The watches lag because they start in the past, and because the client reads too little."""
+        chance, number = Random(1), self.open("Watch/Watch")
+        written, found, watched = [], [], []
+        requests_count = 0
+        for step in range(150):
+            for _ in range(chance.randrange(6)):
+                key = chance.choice([b"a", b"b", b"c"])
+                self.node.change(Set(key, b"x" * chance.choice([1, 1, 30_000])))
+                written.append((key, self.node.state_machine.revision + 1))
+            requests = [m.WatchRequest(progress_request=m.WatchProgressRequest())]
+            requests_count += 1
+            if step % 25 == 0:
+                watched.append(chance.choice([b"a", b"b"]))
+                requests.insert(0, m.WatchRequest(m.WatchCreateRequest(watched[-1], start_revision=1)))
+            self.send_all(number, requests)
+            self.clock.advance(chance.choice([0, 0.01]))
+            found += self.messages(number, m.WatchResponse)
+        received, responses_count = {}, 0
+        for response in found:
+            if response.watch_id != -1:
+                received.setdefault(response.watch_id, []).extend(event.kv.mod_revision for event in response.events)
+                continue
+            responses_count += 1
+            for watch, revisions in received.items():
+                self.assertEqual(
+                    [at for key, at in written if key == watched[watch] and at <= response.header.revision], revisions
+                )
+        self.assertTrue(10 < responses_count < requests_count, responses_count)
+
+    def test_a_follower_sends_the_events_that_it_lacked_before_its_progress_response(self):
+        self.watch(number := self.open("Watch/Watch"), count=2)
+        self.node.is_fresh = False
+        self.send(number, m.WatchRequest(progress_request=m.WatchProgressRequest()))
+        self.assertEqual([], self.responses(number))
+        self.node.change(Set(b"a", b"1"))
+        self.node.asked[-1].answer.callback(1)
+        self.assertEqual([(0, 2), (1, 2), (-1, 2)], [(each.watch_id, each.header.revision) for each in self.responses(number)])
 
 
 class OutageTests(LastingTestCase):

@@ -28,6 +28,8 @@ def without_exit(call: Callable[[], T]) -> T:
     except SystemExit as stop:
         if current_thread() is main_thread() and (_is_from_command_line(stop) or _place_of_exit(call) != _place(stop)):
             raise
+        if _is_from_command_line(stop):
+            raise ValueError("the model exits because of the program's command line, for example after --help") from stop
         if stop.code is None or isinstance(stop.code, int):
             raise ValueError(f"the model raises {type(stop).__name__} without a message") from stop
         raise ValueError(f"the model raises {type(stop).__name__}: {stop.code}") from stop
