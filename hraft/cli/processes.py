@@ -137,6 +137,7 @@ def terminate_parents(pids: Collection[int]) -> None:
 
     Before version 1.9.13, sudo does not pass on a signal that comes from its own process group, which is also that of hraft.
     """
+    pids = [pid for pid in pids if _outer_sudo(pid) is None]
     if not pids:
         return
     try:
@@ -178,8 +179,21 @@ def protected_processes() -> list[ProtectedProcess]:
 
 
 def parents_of_protected() -> set[int]:
-    """Return the descendants, such as sudo, that have a protected child."""
-    return {process.parent_pid for process in protected_processes()} - {os.getpid()}
+    """Return the descendants, such as sudo, that have a protected child. Of a sudo with two processes, return both."""
+    pids = {process.parent_pid for process in protected_processes()} - {os.getpid()}
+    return pids | {outer for pid in pids if (outer := _outer_sudo(pid)) is not None}
+
+
+def _outer_sudo(pid: int) -> int | None:
+    """If `pid` is the second process that sudo starts for a terminal (its option `use_pty`), return the pid of the first.
+
+    Both pass SIGTERM on to the job, so only one of them must get the signal.
+    """
+    with suppress(OSError):
+        name, _, parent_pid = _read_status(pid)
+        if name == "sudo" == _read_status(parent_pid)[0]:
+            return parent_pid
+    return None
 
 
 def describe_protected(protected: list[ProtectedProcess]) -> str:

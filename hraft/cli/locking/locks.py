@@ -10,6 +10,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from functools import partial
 from threading import Thread, get_ident
 from typing import Any
@@ -109,12 +110,11 @@ class Child:
             await self._end()
             raise
 
-    def has_left_process_group(self) -> bool:
-        """Return whether the command runs in another process group than hraft, as `timeout` does."""
-        try:
-            return os.getpgid(self._pid) != os.getpgrp()
-        except OSError:  # The command has exited.
-            return False
+    def pass_on_terminal_signal(self, number: int) -> None:
+        """Send a signal from the terminal to the command's process group, if the command has left ours, as `timeout` does."""
+        with suppress(OSError):  # The command has exited, or belongs to another user.
+            if (group := os.getpgid(self._pid)) != os.getpgrp():
+                os.killpg(group, number)
 
     def _end(self) -> Deferred[int]:
         end: Deferred[int] = Deferred()
@@ -251,11 +251,12 @@ class Child:
             self.lose()
 
 
-def leave_terminal_signals_to_child(reaches_command: Callable[[], bool], end: Callable[[int], None]) -> None:
-    """Call `end(number)` on SIGINT and SIGQUIT, unless the signal comes from the terminal and also reaches the command.
+def leave_terminal_signals_to_child(pass_on: Callable[[int], bool], end: Callable[[int], None]) -> None:
+    """Call `end(number)` on SIGINT and SIGQUIT, unless the signal comes from the terminal while the user's command is running.
 
     The terminal sends Ctrl-C and Ctrl-\\ to the whole process group, and the command decides what they mean. An interactive
-    shell, for example, keeps running.
+    shell, for example, keeps running. `pass_on(number)` delivers the signal to a command in another process group, and
+    returns whether the command has been started.
 
     Call this before the first request, because a request may start threads. The signals are blocked only in the calling thread
     and in the threads that it starts afterwards. On systems without sigwaitinfo (macOS), this function does nothing.
@@ -268,7 +269,7 @@ def leave_terminal_signals_to_child(reaches_command: Callable[[], bool], end: Ca
         while True:
             found = signal.sigwaitinfo(numbers)
             is_from_terminal = found.si_code > 0
-            if not (is_from_terminal and reaches_command()):
+            if not (is_from_terminal and pass_on(found.si_signo)):
                 end(found.si_signo)
 
     signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
@@ -430,10 +431,12 @@ class CommandRunner:
         """Set up the handling of SIGINT and SIGQUIT. Call this before the first request, which may start threads."""
         from hraft.cli.reactor import end
 
-        leave_terminal_signals_to_child(self._gets_terminal_signals, end)
+        leave_terminal_signals_to_child(self._pass_on, end)
 
-    def _gets_terminal_signals(self) -> bool:
-        return self._is_started and not (self._child is not None and self._child.has_left_process_group())
+    def _pass_on(self, number: int) -> bool:
+        if self._child is not None:
+            self._child.pass_on_terminal_signal(number)
+        return self._is_started
 
     async def run(self, held: Contender, **variables: str) -> int | None:
         """Run the command, and return its exit code, or None if it was terminated because the lock was lost or about to expire.

@@ -16,9 +16,13 @@ export function readAddress() {
   return { prefix: decoded(field('prefix')), key: field('key') ? decoded(field('key')) : null };
 }
 
+export function fragmentOf(prefix, key = null) {
+  const fields = [encoded(prefix) && `prefix=${encoded(prefix)}`, key && `key=${encoded(key)}`];
+  return `#${fields.filter(Boolean).join('&')}`;
+}
+
 // Add an address to the browser's history, unless it is the current one. This causes no `hashchange` event.
 export function writeAddress(prefix, key = null) {
-  const fields = [encoded(prefix) && `prefix=${encoded(prefix)}`, key && `key=${encoded(key)}`];
-  const fragment = fields.filter(Boolean).join('&');
-  if (fragment !== location.hash.slice(1)) history.pushState(null, '', `#${fragment}`);
+  const fragment = fragmentOf(prefix, key);
+  if (fragment !== (location.hash || '#')) history.pushState(null, '', fragment);
 }

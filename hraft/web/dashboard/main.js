@@ -1,6 +1,6 @@
 // The dashboard's entry point. It creates the components of the page, and passes them each update from the event stream.
 
-import { readAddress, writeAddress } from './address.js';
+import { fragmentOf, readAddress, writeAddress } from './address.js';
 import { announce, byId, linkTo, make, say, sentence, timeOf } from './elements.js';
 import { Connection } from './connection.js';
 import { Keys } from './keys.js';
@@ -30,6 +30,7 @@ let hasFigures = false;
 function followAddress() {
   const { prefix, key } = readAddress();
   values.dialog.close();
+  byId('to-overview').href = locks.isOpen ? fragmentOf(keys.name) : '#';
   if (locks.isOpen) return;
   if (inQuery(prefix) !== keys.prefix) keys.list(prefix);
   if (key) values.open(key, prefix, keys.level);

@@ -170,7 +170,8 @@ export class Overview {
     const { alarms } = figures.cluster;
     const isWorking = hasLeader(figures);
     if (!this.isNew('alarms', [isWorking, alarms.map(({ kind, members, detail }) => [kind, members, detail])])) return;
-    const banners = alarms.map(({ kind, members, detail, advice }) => {
+    const isUrgent = ({ kind }) => kind === 'split_brain';
+    const banners = [...alarms].sort((one, other) => isUrgent(other) - isUrgent(one)).map(({ kind, members, detail, advice }) => {
       // These two alarms advise stopping nodes of the other cluster. If that cluster may be the only one that works, recommend
       // `hraft doctor` instead.
       let solution = advice;

@@ -44,7 +44,7 @@ export class Values {
       const page = await ask(`v1/kv?start=${inQuery(this.name)}&end=${inQuery(this.name)}%00${level}`);
       if (name !== this.name) return; // The dialog shows another key by now.
       if (page.kvs.length) this.show(page.kvs[0]);
-      else this.isGone();
+      else this.problem(`This key does not exist.${this.isReadOnly ? '' : ' “Save” creates it.'}`);
     } catch (error) {
       this.problem(`The value could not be read: ${error.message}.`);
     }

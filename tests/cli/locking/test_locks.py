@@ -44,11 +44,11 @@ class HeldLock:
 @needs_posix
 def test_keys_belong_to_the_command_from_its_start(monkeypatch: pytest.MonkeyPatch) -> None:
     """The command may print and be interrupted or stopped before the call that starts it has returned."""
-    is_running: list[Callable[[], bool]] = []
+    is_running: list[Callable[[int], bool]] = []
     at_start: list[tuple[bool, bool]] = []
 
     def spawn(*_: Any, **__: Any) -> NoReturn:
-        at_start.append((is_running[0](), signal.getsignal(signal.SIGTSTP) == signal.SIG_DFL))
+        at_start.append((is_running[0](signal.SIGINT), signal.getsignal(signal.SIGTSTP) == signal.SIG_DFL))
         raise FileNotFoundError("no process in this test")
 
     monkeypatch.setattr(locks, "leave_terminal_signals_to_child", lambda asked, _: is_running.append(asked))
@@ -89,6 +89,19 @@ def test_a_script_is_killed_before_its_protected_job_can_end(monkeypatch: pytest
     monkeypatch.setattr(processes, "send_signal", lambda *sent: signals.append(sent))
     child.lose()
     assert [(SCRIPT, signal.SIGKILL), (SUDO, signal.SIGTERM)] == signals[:2]
+
+
+@needs_posix
+@pytest.mark.parametrize("end", [locks.Child.terminate, locks.Child.lose])
+def test_a_sudo_with_two_processes_gets_one_sigterm_and_time_to_pass_it_on(monkeypatch, end):
+    _, child, _ = child_with_protected_process(monkeypatch, 15.0)
+    outer, signals = SCRIPT, []
+    monkeypatch.setattr(
+        processes, "_read_status", {SUDO: ("sudo", "S", outer), outer: ("sudo", "S", 1), 1: ("hraft", "S", 0)}.get
+    )
+    monkeypatch.setattr(processes, "send_signal", lambda *sent: signals.append(sent))
+    end(child)
+    assert [(outer, signal.SIGTERM)] == [sent for sent in signals if sent[1] != signal.SIGCONT]
 
 
 def child_with_protected_process(monkeypatch: pytest.MonkeyPatch, ttl_seconds: float) -> tuple[Clock, locks.Child, dict]:

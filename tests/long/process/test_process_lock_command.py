@@ -237,7 +237,7 @@ def test_on_a_terminal(node: Node) -> None:
 
 
 def test_ctrl_c_with_a_command_that_leaves_the_process_group(node):
-    """`timeout` gets no signal from the terminal, so hraft must end it. A shell takes over the terminal, and must survive."""
+    """`timeout` gets no signal from the terminal, so hraft must pass it on. A shell takes over the terminal, and must survive."""
     terminal = Terminal(node)
     try:
         terminal.expect("0 READY ")

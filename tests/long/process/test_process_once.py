@@ -6,6 +6,7 @@ import asyncio
 import re
 import shutil
 import signal
+import ssl
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -95,9 +96,9 @@ def test_the_crontab_works_with_only_the_variables_of_cron(cluster, tmp_path):
         bin/hraft users add app/users web --role write --write web/ --no-password &&
         bin/hraft users token app/users web > app/web.token"""
     subprocess.run(setup, shell=True, cwd=tmp_path, check=True)
+    cluster.context = ssl.create_default_context(cafile=files / "ca.pem")
     tls = (f"--cert={files}/n0.pem", f"--key={files}/n0-key.pem", f"--cacert={files}/ca.pem")
-    node = cluster.node("--inmem", *tls, f"--auth=file:{files}/users").start()
-    wait_until(lambda: "elected leader" in node.log_of_process(), "the node serves")
+    node = cluster.node("--inmem", *tls, f"--auth=file:{files}/users").start().wait_until_started()
 
     crontab = re.search(r"(    \w+=.*\n)*    0 3 \* \* \* .*", RECIPES)[0]
     crontab = re.sub(r"n\d\.example:11000", f"localhost:{node.http_port}", crontab)
