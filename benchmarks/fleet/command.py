@@ -48,6 +48,7 @@ def _run(stack: ExitStack, name: str, options: argparse.Namespace) -> list[str]:
         nodes.throttle(options.cpu)
     voters, replicas = [node.url for node in nodes.voters], [node.url for node in nodes.replicas]
     job = Job("aetcd" if name == "etcd" else options.client, voters, replicas, nodes.cacert, options.mirrors, options.contenders)
+    job = replace(job, restarts=options.surge)
     phases = Phases(name, nodes, Crowd(stack, job, options.programs, clients), job, options.seconds)
     phases.start(options.rate or options.programs)
     if options.newcomers:
@@ -73,6 +74,7 @@ def _parse(words: list[str]) -> argparse.Namespace:
     add("--rate", type=float, default=100, help="how many programs start in a second; with 0, all do")
     add("--tls", action="store_true", help="use TLS, and with hraft also a password")
     add("--cpu", type=float, default=1, help="the share of the time in which the nodes run")
+    add("--surge", action="store_true", help="expect an overload: restart programs that fail to start, and wait longer")
     add("--failures", default="killed", help="a list of none, rolling (restart), killed (leader) and silent (leader)")
     add("--pause-seconds", type=float, default=0, help="how long a rolling restart waits after each node is ready")
     add("--files", type=int, help="how many files each node may open")

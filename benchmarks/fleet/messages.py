@@ -21,6 +21,8 @@ class Job:
     mirrors_count: int
     contenders_count: int
     prefix: str = "workers/"
+    #: Whether a program that fails to start is started again, as a supervisor would do.
+    restarts: bool = False
 
 
 @dataclass

@@ -16,6 +16,8 @@ from benchmarks.processes import cpu_seconds, resident_mib
 
 _CHANGE_SECONDS = 5
 _RECOVERY_SECONDS = 10
+#: How much longer the start and a change may take in an overload.
+_SURGE_SECONDS = 60
 #: The times of calls vary, so only a median that has grown by more than this factor is wrong.
 _SLOWER = 1.5
 
@@ -27,6 +29,7 @@ class Phases:
         self._name, self._nodes, self._crowd, self._job, self._quiet_seconds = name, nodes, crowd, job, quiet_seconds
         self._term = nodes.term()
         self._phase = ""
+        self._extra_seconds = _SURGE_SECONDS if job.restarts else 0
         self.faults: list[str] = []
 
     def start(self, rate: float) -> None:
@@ -37,8 +40,11 @@ class Phases:
             self._nodes.put(leader, f"config/{number}", "a setting")
         costs, cores, began = self._count_costs(), self._count_cores(), time.monotonic()
         self._crowd.start(rate)
-        report = self._crowd.wait(lambda seen: seen.counts["started"] + seen.counts["gave up"] == count, count / rate + 60)
+        report = self._crowd.wait(
+            lambda seen: seen.counts["started"] + seen.counts["gave up"] == count, count / rate + 60 + self._extra_seconds
+        )
         _say(f"{report.counts['started']} have started after {time.monotonic() - began:.0f} s")
+        _say(f"{report.counts['failed starts']} failed starts, {report.counts['lost leases']} lost leases")
         cores()
         costs(False)
         self._begin("healthy")
@@ -117,7 +123,7 @@ class Phases:
     def _change(self, write: Callable[[str], None]) -> Report:
         began, count = time.monotonic(), self._crowd.count
         write(str(began))
-        report = self._crowd.wait(lambda seen: len(seen.arrivals) == count, _CHANGE_SECONDS, str(began))
+        report = self._crowd.wait(lambda seen: len(seen.arrivals) == count, _CHANGE_SECONDS + self._extra_seconds, str(began))
         last = max(report.arrivals, default=began) - began
         self._expect(len(report.arrivals) == count, f"{len(report.arrivals)} got the change, the last after {last:.2f} s")
         return report

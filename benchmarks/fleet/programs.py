@@ -76,15 +76,27 @@ class AsyncioProgram(Program):
         return getattr(hraft, self._client_name)(urls, cacert=self.job.cacert, credentials=login)
 
     async def _start(self) -> None:
-        self.client = self._connect(self.job.urls)
-        reader = self._connect(self.job.replica_urls) if self.job.replica_urls else self.client
+        while True:
+            self.client = self._connect(self.job.urls)
+            reader = self._connect(self.job.replica_urls) if self.job.replica_urls else self.client
+            try:
+                return await self._start_once(reader)
+            except (hraft.Unavailable, hraft.OutcomeUnknown, hraft.LeaseNotFound):
+                if not self.job.restarts:
+                    raise
+            self.report.counts["failed starts"] += 1
+            for client in (self.client, reader):
+                await self._call(client.close)
+            await asyncio.sleep(1)
+
+    async def _start_once(self, reader: Any) -> None:
         self.kept.append(reader)
         for prefix in self.prefixes:
             await self._keep(reader.mirror(prefix, on_change=self._changed))
         lease = await self._call(self.client.lease, ttl_seconds=TTL_SECONDS)
         await self._keep(lease)
-        lease.on_lost(self._counter_of("lost leases"))
         await self._call(self.client.put, self.key, "up", lease=lease.id)
+        lease.on_lost(self._counter_of("lost leases"))
         if self.number < self.job.contenders_count:
             self.kept += [asyncio.create_task(self._compete(kind)) for kind in _TURN_SECONDS]
 

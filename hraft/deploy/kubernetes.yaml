@@ -126,8 +126,9 @@ spec:
           livenessProbe:
             httpGet: {path: /livez, port: https, scheme: HTTPS}
             periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
+            # An overloaded node lets new connections wait, and a restart would make the overload worse.
+            timeoutSeconds: 10
+            failureThreshold: 18
           # With full disks, clients must still be able to read and delete.
           readinessProbe:
             httpGet: {path: "/readyz?exclude=disk", port: https, scheme: HTTPS}

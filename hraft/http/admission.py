@@ -2,9 +2,9 @@
 
 Clients that hold something, such as a lease, come first, then clients that are already connected, and new clients last.
 
-A busy node serves the other nodes and lease renewals before other requests, and new TLS handshakes last. It drops a handshake
-that has waited for 7 s. Renewals through gRPC have no priority over other requests. A leader does not expire a lease if a renewal
-for that lease has reached the leader.
+A busy node serves the other nodes and lease renewals before other requests, and new TLS connections last
+(`hraft.net.accept_pacing`). Renewals through gRPC have no priority over other requests. A leader does not expire a lease if a
+renewal for that lease has reached the leader.
 
 A node at its connection limit first tries to make room for a new client. If it cannot, it answers with 503 `too_many_connections`
 and `Retry-After`, and logs a warning at most once a minute. It still serves the urgent requests of guests (see below). To make

@@ -32,6 +32,7 @@ from hraft.http.http2 import PREFACE, Http2Connection
 from hraft.http.memory import MemoryBudget
 from hraft.http.problems import NOT_DONE, Problem, retry_later, stopping
 from hraft.http.turns import Renewals, Scheduler
+from hraft.net.accept_pacing import AcceptPacing
 from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT, close_now
 from hraft.time_budget import CONNECTIONS_TURN_SECONDS
 
@@ -86,6 +87,8 @@ class HttpSite(ServerFactory):
         self.renewals = Renewals(clock)
         #: The time budget for socket and timer events. Thousands of connections can have an event in one event loop iteration.
         self.events = CooperativeScheduler(clock, CONNECTIONS_TURN_SECONDS)
+        #: Paces new connections, if the port has TLS.
+        self.pacing = AcceptPacing(clock, self._is_behind, lambda: self.connections_limit - len(self._connections))
         self.memory = MemoryBudget()
         self.api = api
         self.common = ServerHeaders(api.cluster)
@@ -160,10 +163,9 @@ class HttpSite(ServerFactory):
         """Return the number of connected clients."""
         return len(self._connections)
 
-    @property
-    def is_busy(self) -> bool:
-        """Whether requests or lease renewals have used up their time budget in this event loop iteration."""
-        return self.scheduler.is_over or self.renewals.is_over
+    def _is_behind(self) -> bool:
+        """Return whether requests, lease renewals or socket events have used up their time budget."""
+        return self.scheduler.is_over or self.renewals.is_over or self.events.jobs_count > 0
 
     def after_renewals(self, function: Callable[[], object]) -> None:
         """Call `function` once all lease renewals that have already reached this machine have been passed to the API."""

@@ -23,6 +23,7 @@ from twisted.internet.protocol import connectionDone
 from twisted.protocols.policies import ProtocolWrapper
 
 from hraft.errors import BadAddress, PortUnusable
+from hraft.net.accept_pacing import AcceptPacing
 from hraft.net.addresses import Address, Endpoint
 from hraft.operating_system.network import TCP_NOTSENT_LOWAT, allow_address_reuse, skip_reset_connections, socket_error_text
 
@@ -67,11 +68,15 @@ class Listener:
 
 
 def listen(
-    reactor: Any, where: Address | Endpoint, factory: IProtocolFactory, accepted_count: int = ACCEPTED_CONNECTIONS_COUNT
+    reactor: Any,
+    where: Address | Endpoint,
+    factory: IProtocolFactory,
+    accepted_count: int = ACCEPTED_CONNECTIONS_COUNT,
+    pacing: AcceptPacing | None = None,
 ) -> Listener:
     """Listen on an address, accepting up to `accepted_count` connections per event loop iteration.
 
-    Raises PortUnusable or BadAddress.
+    `pacing` slows that down further for connections with TLS. Raises PortUnusable or BadAddress.
     """
     if isinstance(where, Endpoint):
         ports = [_listen_on_endpoint(reactor, where, factory)]
@@ -80,6 +85,8 @@ def listen(
     for port in ports:
         if hasattr(port, "doRead"):  # An endpoint from a Twisted plugin may return a port without `doRead`.
             _accept_few_at_a_time(port, accepted_count)
+        if pacing is not None and isinstance(port, tcp.Port):
+            pacing.apply_to(port)
     return Listener(ports)
 
 

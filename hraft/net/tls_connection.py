@@ -42,11 +42,6 @@ from hraft.time_budget import TLS_TURN_SECONDS, TimeBudget
 TLS_HANDSHAKE_TIMEOUT_SECONDS = 10.0
 #: How long a closing client connection waits for the server's TLS close alert before it is aborted.
 TLS_CLOSE_TIMEOUT_SECONDS = 3.0
-#: A handshake that has been queued for this long without starting is dropped. If the queue could grow longer, every handshake in
-#: it would time out.
-TLS_QUEUE_SECONDS = TLS_HANDSHAKE_TIMEOUT_SECONDS * 0.7
-#: While requests are waiting, the time budget for new handshakes is divided by this factor.
-_BUSY_FACTOR = 3
 
 #: The first byte of every TLS connection: the type of a handshake record.
 _HANDSHAKE = b"\x16"
@@ -255,7 +250,6 @@ class Secured(TLSMemoryBIOFactory):
     - `context` returns the OpenSSL context.
     - `host` is the name of the server when the factory is used for a client, and None when it is used for a server.
     - `answer_to_plain` is sent to a client that uses plain HTTP instead of TLS.
-    - `is_busy` returns whether requests of connected clients are waiting. New handshakes then get less time.
     """
 
     noisy = False
@@ -268,13 +262,11 @@ class Secured(TLSMemoryBIOFactory):
         clock: IReactorTime,
         host: str | None = None,
         answer_to_plain: bytes = b"",
-        is_busy: Callable[[], bool] = lambda: False,
     ) -> None:
         super().__init__(_Creator(context, host), host is not None, _FactoryWithoutAlpn(factory), clock)
         self.clock = clock
         self.host = host
         self.answer_to_plain = answer_to_plain
-        self._is_busy = is_busy
         #: New handshakes and handshakes in progress have separate time budgets, so that a handshake in progress never waits
         #: behind new ones. If its client timed out while waiting, the work already done would be wasted.
         self._new, self._begun = TimeBudget(clock, TLS_TURN_SECONDS / 2), TimeBudget(clock, TLS_TURN_SECONDS / 2)
@@ -292,23 +284,18 @@ class Secured(TLSMemoryBIOFactory):
             self._waiting[connection] += data
         elif share.is_over:
             self._waiting[connection] = data
-            share.later(lambda: self._continue(connection, is_first, now))
+            share.later(lambda: self._continue(connection, is_first))
         else:
             connection.decrypt(data)
-            share.spend((self.clock.seconds() - now) * (_BUSY_FACTOR if is_first and self._is_busy() else 1))
+            share.spend(self.clock.seconds() - now)
 
     def forget(self, connection: SecuredConnection) -> None:
         """Drop the pending data of a lost connection."""
         self._waiting.pop(connection, None)
 
-    def _continue(self, connection: SecuredConnection, is_first: bool, arrived_at: float) -> None:
+    def _continue(self, connection: SecuredConnection, is_first: bool) -> None:
         data = self._waiting.pop(connection, None)
-        if data is None or not connection.connected:
-            return
-        if is_first and self.clock.seconds() - arrived_at > TLS_QUEUE_SECONDS:
-            connection.objection = "too many handshakes are waiting"
-            connection.abortConnection()
-        else:
+        if data is not None and connection.connected:
             self.continue_handshake(connection, data, is_first)
 
     def logPrefix(self) -> str:

@@ -6,6 +6,7 @@ import errno
 import os
 import socket
 import sys
+from contextlib import suppress
 from typing import Any
 
 from hraft.operating_system import IS_LINUX, IS_POSIX
@@ -27,6 +28,8 @@ _WINDOWS_ERRORS = {
     "No route to host": (10065, 1232),
 }
 _FIRST_OF_WINSOCK = 10000
+#: The state of an open connection, in the first byte of Linux's TCP_INFO.
+_ESTABLISHED = 1
 
 
 def socket_error_text(error: OSError | int) -> str:
@@ -52,6 +55,26 @@ def allow_address_reuse(listener: socket.socket) -> None:
     """
     if IS_POSIX:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def is_connected(connection: socket.socket) -> bool:
+    """Return False if the other end has closed the connection, even if its data has not been read.
+
+    The result is always True for a UNIX socket, and on systems other than Linux.
+    """
+    if sys.platform == "linux":
+        with suppress(OSError):
+            return connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == _ESTABLISHED
+    return True
+
+
+def has_unread_data(connection: socket.socket) -> bool:
+    """Return whether data has arrived, without consuming it. This makes the socket non-blocking."""
+    try:
+        connection.setblocking(False)
+        return bool(connection.recv(1, socket.MSG_PEEK))
+    except OSError:
+        return False
 
 
 class _WindowsListener(socket.socket):

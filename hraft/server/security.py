@@ -99,15 +99,12 @@ class NodeCertificates:
 
     # --- connections -----------------------------------------------------------------------------
 
-    def wrap_http_factory(self, factory: IProtocolFactory, is_busy: Callable[[], bool] = lambda: False) -> IProtocolFactory:
-        """Return the factory for the HTTP port, wrapped in TLS if TLS is enabled.
-
-        While `is_busy()` returns True, new TLS handshakes get less CPU time, in favour of the clients that are connected.
-        """
+    def wrap_http_factory(self, factory: IProtocolFactory) -> IProtocolFactory:
+        """Return the factory for the HTTP port, wrapped in TLS if TLS is enabled."""
         if self._http is None:
             return factory
         hint = http_hint("This port requires HTTPS. Use a URL that begins with https://")
-        return Secured(factory, self._http.server_context, self._reactor, answer_to_plain=hint, is_busy=is_busy)
+        return Secured(factory, self._http.server_context, self._reactor, answer_to_plain=hint)
 
     def wrap_raft_factory(self, factory: IProtocolFactory, http_address: str) -> IProtocolFactory:
         """Return the factory for the Raft port, wrapped in TLS if TLS is enabled.

@@ -29,6 +29,7 @@ def client_on(cluster: FakeCluster, endpoints: Any = None, **options: Any) -> Cl
     caller.scope.phase = 0.0
     caller._ask_for_cluster = cluster.on_the_side(caller._ask_for_cluster)
     caller._ask_quietly = cluster.on_the_side(caller._ask_quietly)
+    caller._ask_for_members = cluster.on_the_side(caller._ask_for_members)
     client._caller.batches.batching_threshold = float("inf")  # Each fault of the cluster is for one request.
     return client
 

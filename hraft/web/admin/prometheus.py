@@ -374,6 +374,11 @@ METRICS: Final = (
         "Client connections closed because too many were open, or because a request was too slow, too large or malformed",
         lambda s: s.sources.site.refused_count,
     ),
+    _counter(
+        "hraft_http_delayed_connections_total",
+        "New TLS connections that waited for a second or longer, because the node was overloaded",
+        lambda s: s.sources.site.pacing.delayed_count,
+    ),
     _gauge("hraft_http_watchers", "Number of open watches", lambda s: len(s.sources.watches)),
     # Peers.
     _peer("hraft_peer_contact_age_seconds", "gauge", "(leader) Time since the last response from the peer", _contact_age_seconds),

@@ -1,0 +1,155 @@
+"""Paces the new connections of a TLS port, so that an overloaded node finishes the work that it has begun.
+
+A TLS connection costs far more than a request. A node that starts all connections of a surge spends its time on clients that
+give up before they are served, and has no time left for lease renewals. So a new connection waits in a queue as a bare socket,
+and the node follows these rules:
+
+1. It starts one handshake in each event loop iteration. The connected clients are served in between.
+2. While it has postponed other work, it starts a handshake only in every `BEHIND_TURNS_COUNT`th iteration. It never stops
+   altogether, because health checks and some lease renewals need a new connection.
+3. It starts the newest connection first. In a long queue, the oldest client would time out during its first request.
+4. It closes a socket whose client has left, without building anything for it. This needs Linux.
+5. A connection that has sent nothing does not count as a handshake, so that such connections cannot keep others waiting.
+6. A queued socket takes the place of a connection, because it needs a file descriptor. If no place is free, new connections wait
+   in the kernel, and the node takes them from there by the same rules, but oldest first.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections import deque
+from collections.abc import Callable
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+
+from hraft.operating_system.network import has_unread_data, is_connected
+
+BEHIND_TURNS_COUNT: Final = 4
+#: The most sockets that a port adds to its queue in one event loop iteration, and the most abandoned sockets that it closes.
+SOCKETS_PER_TURN_COUNT: Final = 128
+#: A connection that has waited this long in the queue shows that the node is overloaded.
+OVERLOAD_SECONDS: Final = 1.0
+_WARNING_INTERVAL_SECONDS: Final = 60.0
+
+_log = Logger()
+
+
+class AcceptPacing:
+    """Paces the ports of one server.
+
+    `is_behind` returns whether the server has postponed work for its clients. `free_count` returns how many more connections
+    the server allows.
+    """
+
+    def __init__(self, clock: IReactorTime, is_behind: Callable[[], bool], free_count: Callable[[], int]) -> None:
+        self.clock = clock
+        self.is_behind = is_behind
+        self._free_count = free_count
+        self._queues: list[_SocketQueue] = []
+        #: The number of connections that have waited for `OVERLOAD_SECONDS` or longer.
+        self.delayed_count = 0
+        self._warned_at = -inf
+
+    def apply_to(self, port: Any) -> None:
+        """Pace a listening Twisted port."""
+        queue = _SocketQueue(port.socket, port.doRead, self)
+        port.socket, port.doRead = queue, queue.fill
+        self._queues.append(queue)
+
+    def room_count(self) -> int:
+        """Return how many more sockets the queues of all ports may take."""
+        return self._free_count() - sum(len(queue.waiting) for queue in self._queues)
+
+    def record_wait(self, arrived_at: float) -> None:
+        """Record that a socket leaves its queue, and report an overload if it has waited long."""
+        now = self.clock.seconds()
+        if now - arrived_at < OVERLOAD_SECONDS:
+            return
+        self.delayed_count += 1
+        if now - self._warned_at >= _WARNING_INTERVAL_SECONDS:
+            self._warned_at = now
+            _log.warn(
+                "overloaded: a new TLS connection has waited for {seconds} s, because the node serves its connected clients "
+                "first; give the node more CPU time, or start fewer programs at once: docs/performance.md#overload",
+                seconds=round(now - arrived_at, 1),
+            )
+
+
+class _Waiting(NamedTuple):
+    connection: socket.socket
+    address: Any
+    arrived_at: float
+
+
+class _SocketQueue:
+    """Takes the place of a port's listening socket. `start` makes the port call `accept`, and build the connections."""
+
+    def __init__(self, listener: socket.socket, start: Callable[[], object], pacing: AcceptPacing) -> None:
+        self._listener = listener
+        self._start = start
+        self._pacing = pacing
+        #: The queued sockets, oldest first.
+        self.waiting: deque[_Waiting] = deque()
+        self._next_turn: IDelayedCall | None = None
+        self._skipped_turns_count = self._closed_count = 0
+        self._has_started_handshake = False
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._listener, name)
+
+    def fill(self) -> None:
+        """Move new sockets into the queue. The reactor calls this in each event loop iteration in which the kernel has some."""
+        for _ in range(min(SOCKETS_PER_TURN_COUNT, self._pacing.room_count())):
+            try:
+                self.waiting.append(_Waiting(*self._listener.accept(), self._pacing.clock.seconds()))
+            except OSError:  # If the error persists, Twisted gets it from `accept`, and handles it.
+                break
+        if self._next_turn is None:
+            self._turn()
+
+    def _turn(self) -> None:
+        self._next_turn = None
+        self._closed_count = 0
+        self._skipped_turns_count += 1
+        if self._skipped_turns_count >= BEHIND_TURNS_COUNT or not self._pacing.is_behind():
+            self._skipped_turns_count = 0
+            self._has_started_handshake = False
+            self._start()
+        # In a long overload, `accept` never reaches the oldest sockets.
+        while self.waiting and self._closed_count < SOCKETS_PER_TURN_COUNT and self._close_if_left(self.waiting[0].connection):
+            self._pacing.record_wait(self.waiting.popleft().arrived_at)
+        if self.waiting:
+            self._next_turn = self._pacing.clock.callLater(0, self._turn)
+
+    def accept(self) -> tuple[socket.socket, Any]:
+        """Return the next connection to start. Raises BlockingIOError if there is none for this event loop iteration."""
+        while not self._has_started_handshake and self._closed_count < SOCKETS_PER_TURN_COUNT:
+            if self.waiting:
+                connection, address, arrived_at = self.waiting.pop()
+                self._pacing.record_wait(arrived_at)
+            else:
+                connection, address = self._listener.accept()
+            if not self._close_if_left(connection):
+                self._has_started_handshake = has_unread_data(connection)
+                return connection, address
+        raise BlockingIOError(errno.EWOULDBLOCK, "the other connections must wait")
+
+    def _close_if_left(self, connection: socket.socket) -> bool:
+        if is_connected(connection):
+            return False
+        connection.close()
+        self._closed_count += 1
+        return True
+
+    def close(self) -> None:
+        """Close the listening socket and the queued sockets. Their clients have sent no request, so they can safely retry."""
+        if self._next_turn is not None:
+            self._next_turn.cancel()
+            self._next_turn = None
+        while self.waiting:
+            self.waiting.pop().connection.close()
+        self._listener.close()

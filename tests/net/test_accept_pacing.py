@@ -1,0 +1,116 @@
+"""The rules by which a TLS port starts new connections, with a real Twisted port and real sockets, but without a running reactor."""
+
+import select
+import socket
+from unittest.mock import Mock
+
+import pytest
+from twisted.internet import tcp
+from twisted.internet.protocol import Factory, connectionDone
+from twisted.logger import capturedLogs
+
+from hraft.net.accept_pacing import BEHIND_TURNS_COUNT, OVERLOAD_SECONDS, AcceptPacing
+from tests.support.requirements import needs_linux
+
+pytestmark = needs_linux
+
+
+class Server(Factory):
+    """Also the clock, whose timers fire in the next event loop iteration. `started` has the numbers of the started clients."""
+
+    def __init__(self):
+        self.now, self.timers, self.clients, self.ports, self.started = 0, [], [], [], []
+        self.is_behind, self.limit = False, 1000
+        self.pacing = AcceptPacing(self, lambda: self.is_behind, lambda: self.limit - len(self.started))
+        self.port = tcp.Port(0, self, interface="127.0.0.1", reactor=Mock())
+        self.port.startListening()
+        self.pacing.apply_to(self.port)
+
+    def seconds(self):
+        return self.now
+
+    def callLater(self, _, function):
+        self.timers.append(function)
+        return Mock(cancel=lambda: self.timers.remove(function))
+
+    def buildProtocol(self, address):
+        self.started.append(self.ports.index(address.port))
+
+    def connect(self, count, data=b"hello"):
+        for _ in range(count):
+            self.clients.append(client := socket.create_connection(self.port.socket.getsockname()))
+            self.ports.append(client.getsockname()[1])
+            client.sendall(data)
+
+    def turn(self, count=1):
+        for _ in range(count):
+            self.port.numberAccepts = 32
+            due, self.timers = self.timers, []
+            if select.select([self.port], [], [], 0)[0]:
+                self.port.doRead()
+            for function in due:
+                function()
+        return self.started
+
+
+@pytest.fixture
+def server():
+    yield (server := Server())
+    for client in server.clients:
+        client.close()
+    if server.port.connected:
+        server.port.connectionLost(connectionDone)
+
+
+def test_each_iteration_starts_one_handshake_and_the_newest_first(server):
+    server.connect(3)
+    assert [2] == server.turn()
+    server.connect(1)
+    assert [2, 3] == server.turn()
+    assert [2, 3, 1, 0] == server.turn(2)
+    assert [] == server.timers
+
+
+def test_a_server_that_is_always_behind_starts_fewer_handshakes_but_never_stops(server):
+    server.is_behind = True
+    server.connect(20)
+    assert 3 == len(server.turn(3 * BEHIND_TURNS_COUNT))
+
+
+def test_nothing_is_built_for_clients_that_have_left(server):
+    server.connect(20)
+    for client in server.clients[:9] + server.clients[11:]:
+        client.close()
+    assert [10] == server.turn()
+    assert 1 == len(server.port.socket.waiting)
+
+
+def test_clients_that_send_nothing_do_not_delay_a_handshake(server):
+    server.connect(1)
+    server.connect(20, b"")
+    assert 0 in server.turn()
+
+
+def test_the_queue_stays_within_the_connection_limit_and_a_full_server_still_sees_each_client(server):
+    server.limit = 5
+    server.connect(20)
+    assert 5 == len(server.turn()) + len(server.port.socket.waiting)
+    assert list(range(20)) == sorted(server.turn(19))
+
+
+def test_a_port_that_stops_closes_its_queue(server):
+    server.connect(3)
+    server.turn()
+    sockets = [each.connection for each in server.port.socket.waiting]
+    server.port.connectionLost(connectionDone)
+    assert ([-1, -1], []) == ([each.fileno() for each in sockets], server.timers)
+
+
+def test_an_overload_is_counted_and_logged_once_a_minute(server):
+    server.connect(9)
+    counts = []
+    with capturedLogs() as events:
+        for server.now in (0, OVERLOAD_SECONDS, 60 + OVERLOAD_SECONDS):
+            server.turn(3)
+            counts.append((server.pacing.delayed_count, len(events)))
+    assert [(0, 0), (3, 1), (6, 2)] == counts
