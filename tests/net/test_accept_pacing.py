@@ -1,4 +1,4 @@
-"""The rules by which a TLS port starts new connections, with a real Twisted port and real sockets, but without a running reactor."""
+"""The rules by which a TLS port starts new connections, with a real Twisted port and sockets, but no running reactor."""
 
 import select
 import socket
