@@ -313,6 +313,7 @@ USES = {
     "twisted": "from hraft import TwistedClient; TwistedClient()",
     "celery": "import hraft.contrib.celery",
     "limits": "import hraft.contrib.limits",
+    "openfeature": "import hraft.contrib.openfeature",
     "yaml": "from hraft.cli.store.key_files.formats import READERS; list(READERS['yaml']('a: b', print))",
     "full": "from hraft import HraftService",
 }
