@@ -33,6 +33,8 @@ BEHIND_TURNS_COUNT: Final = 4
 SOCKETS_PER_TURN_COUNT: Final = 128
 #: A connection that has waited this long in the queue shows that the node is overloaded.
 OVERLOAD_SECONDS: Final = 1.0
+#: A socket is closed after this time in the queue, so that a client without a timeout does not hang.
+LONGEST_WAIT_SECONDS: Final = 90.0
 _WARNING_INTERVAL_SECONDS: Final = 60.0
 
 _log = Logger()
@@ -119,11 +121,19 @@ class _SocketQueue:
             self._skipped_turns_count = 0
             self._has_started_handshake = False
             self._start()
-        # In a long overload, `accept` never reaches the oldest sockets.
-        while self.waiting and self._closed_count < SOCKETS_PER_TURN_COUNT and self._close_if_left(self.waiting[0].connection):
-            self._pacing.record_wait(self.waiting.popleft().arrived_at)
+        self._close_oldest()
         if self.waiting:
             self._next_turn = self._pacing.clock.callLater(0, self._turn)
+
+    def _close_oldest(self) -> None:
+        """Close the oldest sockets if they are abandoned or expired. In a long overload, `accept` never reaches them."""
+        while self.waiting and self._closed_count < SOCKETS_PER_TURN_COUNT:
+            connection, _, arrived_at = self.waiting[0]
+            if self._pacing.clock.seconds() - arrived_at < LONGEST_WAIT_SECONDS and is_connected(connection):
+                return
+            self.waiting.popleft()
+            self._pacing.record_wait(arrived_at)
+            self._close(connection)
 
     def accept(self) -> tuple[socket.socket, Any]:
         """Return the next connection to start. Raises BlockingIOError if there is none for this event loop iteration."""
@@ -133,17 +143,15 @@ class _SocketQueue:
                 self._pacing.record_wait(arrived_at)
             else:
                 connection, address = self._listener.accept()
-            if not self._close_if_left(connection):
+            if is_connected(connection):
                 self._has_started_handshake = has_unread_data(connection)
                 return connection, address
+            self._close(connection)
         raise BlockingIOError(errno.EWOULDBLOCK, "the other connections must wait")
 
-    def _close_if_left(self, connection: socket.socket) -> bool:
-        if is_connected(connection):
-            return False
+    def _close(self, connection: socket.socket) -> None:
         connection.close()
         self._closed_count += 1
-        return True
 
     def close(self) -> None:
         """Close the listening socket and the queued sockets. Their clients have sent no request, so they can safely retry."""

@@ -42,6 +42,9 @@ from hraft.time_budget import TLS_TURN_SECONDS, TimeBudget
 TLS_HANDSHAKE_TIMEOUT_SECONDS = 10.0
 #: How long a closing client connection waits for the server's TLS close alert before it is aborted.
 TLS_CLOSE_TIMEOUT_SECONDS = 3.0
+#: A handshake that has been queued for this long without starting is dropped. If the queue could grow longer, every handshake in
+#: it would time out. On a port with `AcceptPacing`, only clients that send their first data late can fill this queue.
+TLS_QUEUE_SECONDS = TLS_HANDSHAKE_TIMEOUT_SECONDS * 0.7
 
 #: The first byte of every TLS connection: the type of a handshake record.
 _HANDSHAKE = b"\x16"
@@ -284,7 +287,7 @@ class Secured(TLSMemoryBIOFactory):
             self._waiting[connection] += data
         elif share.is_over:
             self._waiting[connection] = data
-            share.later(lambda: self._continue(connection, is_first))
+            share.later(lambda: self._continue(connection, is_first, now))
         else:
             connection.decrypt(data)
             share.spend(self.clock.seconds() - now)
@@ -293,9 +296,14 @@ class Secured(TLSMemoryBIOFactory):
         """Drop the pending data of a lost connection."""
         self._waiting.pop(connection, None)
 
-    def _continue(self, connection: SecuredConnection, is_first: bool) -> None:
+    def _continue(self, connection: SecuredConnection, is_first: bool, arrived_at: float) -> None:
         data = self._waiting.pop(connection, None)
-        if data is not None and connection.connected:
+        if data is None or not connection.connected:
+            return
+        if is_first and self.clock.seconds() - arrived_at > TLS_QUEUE_SECONDS:
+            connection.objection = "too many handshakes are waiting"
+            connection.abortConnection()
+        else:
             self.continue_handshake(connection, data, is_first)
 
     def logPrefix(self) -> str:

@@ -27,7 +27,7 @@ from hraft.http.turns import (
     estimated_microseconds,
 )
 from hraft.kv.commands import Set, SetMany
-from hraft.net.tls_connection import Secured
+from hraft.net.tls_connection import TLS_QUEUE_SECONDS, Secured
 from hraft.time_budget import CATCH_UP_TURN_SECONDS, REQUESTS_TURN_SECONDS, SLICE_SECONDS, TLS_TURN_SECONDS, WATCH_TURN_SECONDS
 from hraft.web.store.watch_hub import WATCH_ROUND_EVENTS_COUNT
 from tests.support import certificates
@@ -297,6 +297,15 @@ def test_many_tls_handshakes_share_turns() -> None:
     for _ in range(100):
         served.clock.turn()
     assert all(b"200 OK" in client.received() for client in clients)
+
+
+def test_a_handshake_that_has_waited_too_long_is_dropped() -> None:
+    served = SiteHarness()
+    secured = Secured(served.site, certificates.server(certificates.node("localhost")), served.clock)
+    secured._new.spend(1)
+    client = TlsClient(served.site, secured)
+    served.clock.advance(TLS_QUEUE_SECONDS + 0.1)
+    assert client.is_closed
 
 
 # --- watches --------------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ from twisted.internet import tcp
 from twisted.internet.protocol import Factory, connectionDone
 from twisted.logger import capturedLogs
 
-from hraft.net.accept_pacing import BEHIND_TURNS_COUNT, OVERLOAD_SECONDS, AcceptPacing
+from hraft.net.accept_pacing import BEHIND_TURNS_COUNT, LONGEST_WAIT_SECONDS, OVERLOAD_SECONDS, AcceptPacing
 from tests.support.requirements import needs_linux
 
 pytestmark = needs_linux
@@ -96,6 +96,13 @@ def test_the_queue_stays_within_the_connection_limit_and_a_full_server_still_see
     server.connect(20)
     assert 5 == len(server.turn()) + len(server.port.socket.waiting)
     assert list(range(20)) == sorted(server.turn(19))
+
+
+def test_no_client_waits_for_ever(server):
+    server.connect(9)
+    server.turn()
+    server.now = LONGEST_WAIT_SECONDS
+    assert [8, 7] == server.turn(9)
 
 
 def test_a_port_that_stops_closes_its_queue(server):

@@ -32,3 +32,7 @@ class FailingWatchTests(ClientTestCase):
         self.assertEqual(1, len(self.requests("GET", "/v1/watch")))
         self.cluster.advance(10)
         self.assertEqual(2, len(self.requests("GET", "/v1/watch")))
+
+    def test_the_next_watch_does_not_wait_at_the_node_that_the_last_one_has_left(self):
+        self.check(self.cluster.hang, is_mirror=False)
+        self.done(self.client.watch("b").__aenter__())
