@@ -156,26 +156,11 @@ class Server(amp.CommandLocator):
         #: For the id of each unfinished write, a Deferred that fires when the write has been applied.
         self.waiting: dict[str, defer.Deferred[None]] = {}
         self.election_timer: Any = None
+        self.raft: Any = None
 
     def start(self, raft_class: type[lab.Node]) -> None:
         """Create the Raft with the state from the disk, and start the timers."""
-
-        class RealNode(lab.Node):
-            """Replaces the three methods that a Raft inherits from `lab.Node` with the methods of this server."""
-
-            send: Any = self.send
-            persist: Any = self.persist
-            reset_election_timer: Any = self.reset_election_timer
-
-        class RealRaft(raft_class, RealNode):  # type: ignore[valid-type, misc]
-            """Python looks for a method in the Raft's class first, and then in `RealNode`."""
-
-        # A Raft may have an `__init__` that reads or overwrites the state. So the state is set both before and after that call.
-        self.raft: Any = object.__new__(RealRaft)
-        self.restore()
-        with exit_on_exception(self.file):
-            self.raft.__init__()  # type: ignore[misc]
-        self.restore()
+        create_raft(self, raft_class)
         self.reset_election_timer()
         self.call(self.raft.on_start)
         task.LoopingCall(self.on_heartbeat_timer).start(HEARTBEAT_INTERVAL_SECONDS)
@@ -201,10 +186,13 @@ class Server(amp.CommandLocator):
             if old_role == "leader" and raft.role != "leader":
                 self.reset_election_timer()  # A deposed leader gives the new leader a full timeout to send a heartbeat.
             if old_role != "leader" and raft.role == "leader":
-                # A leader commits the entries of earlier terms only together with an entry of its own term (Section 5.4.2).
-                # Without this empty change, the keys would be missing after a restart of all nodes, until the next write.
-                raft.on_command(json.dumps({"id": uuid4().hex, "keys": {}}))
+                self.propose_empty_change()
             self.apply_committed()
+
+    def propose_empty_change(self) -> None:
+        # A leader commits the entries of earlier terms only together with an entry of its own term (Section 5.4.2).
+        # Without this empty change, the keys would be missing after a restart of all nodes, until the next write.
+        self.raft.on_command(json.dumps({"id": uuid4().hex, "keys": {}}))
 
     # --- Timers ---
 
@@ -350,6 +338,34 @@ def exit_on_exception(file: str) -> Iterator[None]:
         os._exit(1)
 
 
+def create_raft(server: Server, raft_class: type[lab.Node]) -> None:
+    """Set `server.raft` to a new Raft that uses the server's network, disk and timer."""
+
+    class RealNode(lab.Node):
+        """Replaces the three methods that a Raft inherits from `lab.Node` with the methods of the server."""
+
+        send: Any = server.send
+        persist: Any = server.persist
+        reset_election_timer: Any = server.reset_election_timer
+
+    class RealRaft(raft_class, RealNode):  # type: ignore[valid-type, misc]
+        """Python looks for a method in the Raft's class first, and then in `RealNode`."""
+
+    # A Raft may have an `__init__` that reads or overwrites the state. So the state is set both before and after that call.
+    server.raft = object.__new__(RealRaft)
+    server.restore()
+    with exit_on_exception(server.file):
+        server.raft.__init__()
+    server.restore()
+
+
+def exit_at_once(file: str) -> None:
+    """Handle Ctrl-C. If a method of the Raft is running, perhaps in an endless loop, show its lines."""
+    if frames := [frame for frame in traceback.extract_stack() if frame.filename == file]:
+        os.write(2, "".join(["\nYour Raft was interrupted here:\n", *traceback.format_list(frames[-5:])]).encode())
+    os._exit(0)
+
+
 def serve(file: str, name: str, nodes_count: int, port: int, directory: str) -> None:
     """Run one node until Ctrl-C is pressed. Raises StartError."""
     if not 1 <= nodes_count <= 9:
@@ -382,8 +398,10 @@ def serve(file: str, name: str, nodes_count: int, port: int, directory: str) -> 
         reactor.connectTCP(HOST, port + 10 + numbers[peer_name], peer)
     print(f"{name} keeps its data in {os.path.abspath(directory)}")
     print(f"{name} serves http://localhost:{http_port}, and is a follower in term {disk.term}")
+    if disk.term == 0:
+        print(f"{name} has no saved state. If no leader appears, run `hraft lab check` on your Raft.")
     # Twisted's own handler of Ctrl-C would wait for ever if the Raft is in an endless loop.
-    signal.signal(signal.SIGINT, lambda number, frame: os._exit(0))
+    signal.signal(signal.SIGINT, lambda number, frame: exit_at_once(file))
     server.start(raft_class)
     reactor.run()
 

@@ -24,7 +24,12 @@ REAL_PROCESSES = (
     "tests/support/contacts",
 )
 #: Code that waits outside of any reactor.
-OWN_THREADS = ("hraft/contrib/outages.py", "hraft/cli/operating/dev.py", "hraft/operating_system/windows_files.py")
+OWN_THREADS = (
+    "hraft/lab/server_check",
+    "hraft/contrib/outages.py",
+    "hraft/cli/operating/dev.py",
+    "hraft/operating_system/windows_files.py",
+)
 #: Calls that block the reactor or make a run unrepeatable, and the folders that may use them.
 BANNED_CALLS = {
     # The storage runs in worker threads, and waits there for a file descriptor.

@@ -12,6 +12,7 @@ import click
 
 from hraft.cli.learning.files import check_page_path, fail, load_student_file, write_page
 from hraft.cli.learning.lab_run import run
+from hraft.cli.learning.lab_server_check import check_server
 from hraft.cli.learning.terminal import Screen, say
 from hraft.cli.printing import counted
 from hraft.lab.diagnosis import Deviation
@@ -92,17 +93,25 @@ def new(file: str, solved: bool, server: bool) -> None:
     "--seed", type=int, default=0, show_default=True, metavar="N", help="Random seed; a different seed produces different runs."
 )
 @click.option("--html", metavar="PAGE", help="Also draw the counterexample in the HTML file PAGE.")
-def check(file: str, runs_count: int, seed: int, html: str | None) -> None:
+@click.option("--server", metavar="SERVER", help="Check the exercises in your copy SERVER of the server instead.")
+def check(file: str, runs_count: int, seed: int, html: str | None, server: str | None) -> None:
     """Search for a bug in your Raft implementation in FILE. Explain the bug step by step.
 
     The check has four stages: elections, replication, network faults, and crashes. Each stage runs clusters of three and five
     nodes, and checks liveness and the five safety properties in Figure 3 of the Raft paper. The check stops at the first stage
     that fails, with exit code 1. Note that the command executes FILE as Python code.
+
+    With --server, the command runs three processes of SERVER with your Raft, and checks the exercises of docs/lab.md in four
+    scenarios. The exit code is 0 only if the server passes all of them.
     """
+    if server is not None and (runs_count, seed, html) != (DEFAULT_RUNS_COUNT, 0, None):
+        raise click.UsageError("--runs, --seed and --html belong to the check of your Raft; omit them, or omit --server")
     if html is not None:
         check_page_path(html, file)
     try:
         student_file = load_student_file(file)
+        if server is not None:
+            raise click.exceptions.Exit(0 if check_server(server, file) else 1)
         for warning in student_file.warnings:
             say(warning)
         results = search_first_runs(student_file, runs_count, seed)

@@ -8,7 +8,14 @@ import click
 @click.command()
 @click.argument("file")
 @click.argument("name")
-@click.option("--nodes", "nodes_count", default=3, show_default=True, metavar="N", help="Number of nodes, from 1 to 9.")
+@click.option(
+    "--nodes",
+    "nodes_count",
+    default=3,
+    show_default=True,
+    metavar="N",
+    help="Number of nodes, from 1 to 9. One node needs the solution.",
+)
 @click.option(
     "--port", default=11100, show_default=True, metavar="PORT", help="Node nK serves HTTP on PORT + K, and AMP on PORT + 10 + K."
 )

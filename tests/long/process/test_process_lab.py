@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import signal
 import subprocess
 import sys
 import time
@@ -15,6 +16,7 @@ import pytest
 from tests.support.lab_students import SOLUTION, hraft, solution_with, switched
 from tests.support.ports import free_port_block
 from tests.support.processes import PATIENCE_SECONDS, wait_until
+from tests.support.requirements import needs_posix
 
 RAFTS = {"solution": SOLUTION, "plain": switched(""), "optimized": switched("no-op eager fast-backtracking")}
 NODES = (1, 2, 3)
@@ -168,3 +170,15 @@ def test_an_exception_shows_the_lines_of_the_student_and_ends_the_node(lab):
     assert "my output" in result.stdout
     assert "self.send('n9', None)" in result.stderr
     assert "server.py" not in result.stderr
+
+
+@needs_posix
+def test_ctrl_c_shows_the_line_of_an_endless_loop(lab):
+    source = solution_with("self.votes = set()\n", "while True: print('looping'); __import__('signal').pause()\n")
+    (lab.folder / "raft.py").write_text(source, "utf-8")
+    lab.start(1)
+    wait_until(lambda: "looping" in lab.output(), "the Raft is in its loop")
+    lab.processes[1].send_signal(signal.SIGINT)
+    assert 0 == lab.processes[1].wait(PATIENCE_SECONDS)
+    assert "while True" in lab.output()
+    assert "n1 has no saved state" in lab.output()
