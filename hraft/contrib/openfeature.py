@@ -9,12 +9,15 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from math import inf
 from time import monotonic
 from typing import Any, TypeAlias
+from uuid import UUID
+from weakref import WeakSet
 
 from hraft import BlockingClient, BlockingMirror, Change, HraftError
 from hraft.extras import needing_extra
@@ -82,6 +85,14 @@ class _Flag:
         return {**switch, "defaultVariant": "off", "targeting": {"fractional": [["on", weight], ["off", _WHOLE - weight]]}}
 
 
+def _with_string_key(name: str, context: EvaluationContext | None) -> EvaluationContext:
+    """Convert a user id to a string, or raise an error. The library would exclude each such user from a percentage."""
+    key: object = None if context is None else context.targeting_key
+    if not isinstance(key, int | UUID):
+        raise TargetingKeyMissingError(f'{name!r} is a percentage, so pass a user as a string, as in EvaluationContext("user-7")')
+    return EvaluationContext(str(key))
+
+
 class HraftProvider(AbstractProvider):
     """Provides each key below `prefix` as a flag. `options`, such as `cache`, are passed to `client.mirror`.
 
@@ -102,6 +113,7 @@ class HraftProvider(AbstractProvider):
         self._on_change = options.pop("on_change", None)
         self._open: Callable[[], BlockingMirror] = partial(client.mirror, prefix, on_change=self._changed, **options)
         self._mirror: BlockingMirror | None = self._open()
+        _providers.add(self)
 
     def get_metadata(self) -> Metadata:
         return Metadata(name="hraft")
@@ -172,8 +184,8 @@ class HraftProvider(AbstractProvider):
             return flag.static_results[evaluate]
         if flag.problem:
             raise ParseError(f"cannot load the flag {self._prefix + name!r}: {flag.problem}")
-        if flag.needs_targeting_key and (context is None or not context.targeting_key):
-            raise TargetingKeyMissingError(f'{name!r} is a percentage, so pass a user, as in EvaluationContext("user-7")')
+        if flag.needs_targeting_key and not (context and context.targeting_key and isinstance(context.targeting_key, str)):
+            context = _with_string_key(name, context)
         result = evaluate(flag.core, name, default, context)
         if result.reason is Reason.STATIC:
             flag.static_results[evaluate] = result
@@ -185,7 +197,9 @@ class HraftProvider(AbstractProvider):
         self._fresh_until = monotonic() + _STALE_SECONDS - age_seconds
         was_stale, self._is_stale = self._is_stale, age_seconds > _STALE_SECONDS
         if self._is_stale and not was_stale:
-            self.emit_provider_stale(ProviderEventDetails(message=f"no node has confirmed the flags for {_STALE_SECONDS:g} s"))
+            message = f"the flags below {self._prefix!r} are not up to date: no node serves them, or their client is closed"
+            _log.warning("%s", message)
+            self.emit_provider_stale(ProviderEventDetails(message=message))
         elif was_stale and not self._is_stale:
             self.emit_provider_ready(ProviderEventDetails())
 
@@ -203,3 +217,16 @@ class HraftProvider(AbstractProvider):
                 self._flags.pop(name, None)
         self.emit_provider_configuration_changed(ProviderEventDetails(flags_changed=sorted(names)))
         return None if self._on_change is None else self._on_change(change)
+
+
+_providers: WeakSet[HraftProvider] = WeakSet()
+
+
+def _forget_evaluators() -> None:
+    """Run in a forked child. Each evaluator has a lock, which another thread of the parent may have held at the fork."""
+    for provider in _providers:
+        provider._flags.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_forget_evaluators)

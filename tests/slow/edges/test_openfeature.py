@@ -14,7 +14,7 @@ from hraft.client.mirrors.settings.value_parser import _BOOLEANS
 from tests.support.client_examples import DOCS, example
 from tests.support.processes import PATIENCE_SECONDS
 from tests.support.real_node import client, node  # noqa: F401
-from tests.support.requirements import require
+from tests.support.requirements import needs_posix, require
 
 require("openfeature", find_spec("openfeature"), 'pip install -e ".[openfeature]"')
 
@@ -100,6 +100,7 @@ def test_a_larger_percentage_adds_users_and_another_flag_has_other_users(flags):
         assert percent == pytest.approx(len(earlier) / 20, abs=3)
     assert 25 == pytest.approx(len(earlier & flags.users("other")) / 20, abs=3)
     assert (True, ErrorCode.TARGETING_KEY_MISSING) == flags.check("f", True)
+    assert earlier == {user for user in range(2000) if flags.sdk.get_boolean_value("f", False, EvaluationContext(user))}
 
 
 @pytest.mark.parametrize("value", ["", "of", "10", "101%", "-1%", "0.001%", "1,5%", "nan%", "[]", "{", "{}", b"\xff"])
@@ -134,12 +135,13 @@ def test_a_change_emits_an_event(flags):
     assert ["f"] == events.get(timeout=PATIENCE_SECONDS).flags_changed
 
 
-def test_stale_flags_keep_their_values_and_change_the_status(flags, monkeypatch):
+def test_stale_flags_keep_their_values_and_change_the_status(flags, caplog, monkeypatch):
     flags.put(f="on")
     for now, age_seconds, status in ((0, 0, "READY"), (45, 45, "READY"), (46, 46, "STALE"), (47, 0, "READY")):
         monkeypatch.setattr(adapter, "monotonic", Mock(return_value=now))
         monkeypatch.setattr(BlockingMirror, "age_seconds", age_seconds)
         assert ((True, None), status) == (flags.check("f"), flags.sdk.get_provider_status().value)
+    assert 1 == caplog.text.count("or their client is closed")
 
 
 def test_slips_in_the_arguments_name_the_correct_form(flags, caplog):
@@ -156,3 +158,22 @@ def test_the_recipe(flags, node, monkeypatch):  # noqa: F811
     flags.put(checkout=(DOCS / "recipes.md").read_text("utf-8").partition("web/flags/checkout '")[2].partition("'")[0])
     program = example("recipes.md", "HraftProvider") + "print(has_checkout(7, 'a@example.com'), has_checkout(7, 'a@b.org'))"
     assert "True False\n" == subprocess.check_output([sys.executable, "-c", program], stderr=subprocess.STDOUT, text=True)
+
+
+FORK = """
+import os, signal, threading
+has_checkout(7, "")
+thread = threading.Thread(target=api.get_client().provider._flags["checkout"].core._lock.acquire)
+thread.start(), thread.join()
+if os.fork() == 0:
+    signal.alarm(60)
+    os._exit(has_checkout(7, "") + 10)
+print(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+
+
+@needs_posix
+def test_a_child_can_check_a_flag_that_another_thread_was_checking_at_the_fork(flags, node, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("HRAFT_ENDPOINTS", node.url)
+    flags.put(checkout="99.99%")
+    assert b"11\n" == subprocess.check_output([sys.executable, "-c", example("recipes.md", "HraftProvider") + FORK])
