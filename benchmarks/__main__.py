@@ -118,7 +118,11 @@ def main() -> None:
     parser.add_argument("--rows", default="", help="stalls: only the rows whose names contain one of these words")
     parser.add_argument("--value-bytes", type=int, default=32, help="million: how long each value is")
     parser.add_argument("--reactor", default="default", help="as the option of `twist`")
-    parser.add_argument("--systems", default="hraft,etcd", help="compare, stalls: hraft, hraft-v3 (etcd's API), etcd, or commits")
+    parser.add_argument(
+        "--systems",
+        default="hraft,etcd",
+        help="compare, stalls: hraft, hraft-v3 (etcd's API), etcd, or commits; compare: also consul",
+    )
     parser.add_argument(
         "--loads", default="write,read,stale read,linearizable read", help="compare: for wrk; also grpc put and grpc range"
     )

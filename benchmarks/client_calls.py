@@ -163,12 +163,50 @@ class EtcdClientPy(Hraft):
         return self._factory.with_lock(self._library.EtcdLockOption(lock_name=name, ttl=_TTL_SECONDS))
 
 
+class PyConsul(Hraft):
+    """A blocking client, for one call at a time. Its lock has a new session each time, as hraft's has a new lease."""
+
+    async def connect(self, port: int) -> None:
+        self.client = import_module("consul").Consul(host="127.0.0.1", port=port)
+
+    async def put(self, key: bytes) -> None:
+        assert self.client.kv.put(key.decode(), VALUE)
+
+    async def get(self, key: bytes) -> Any:
+        return self.client.kv.get(key.decode(), consistency="consistent")[1]["Value"]
+
+    def _new_session(self) -> Any:
+        return self.client.session.create(ttl=_TTL_SECONDS, lock_delay=0, behavior="delete")
+
+    @asynccontextmanager
+    async def lock(self, name: bytes) -> AsyncIterator[None]:
+        session = self._new_session()
+        assert self.client.kv.put(name.decode(), VALUE, acquire=session)
+        yield
+        assert self.client.session.destroy(session)
+
+
+class PyConsulOneSession(PyConsul):
+    """All locks use one session, so a lock needs two writes instead of three."""
+
+    _session = None
+
+    @asynccontextmanager
+    async def lock(self, name: bytes) -> AsyncIterator[None]:
+        self._session = self._session or self._new_session()
+        assert self.client.kv.put(name.decode(), VALUE, acquire=self._session)
+        yield
+        assert self.client.kv.put(name.decode(), VALUE, release=self._session)
+
+
 CLIENTS: dict[str, type[Hraft]] = {
     "AsyncioClient": Hraft,
     "BlockingClient": Blocking,
     "TwistedClient": Twisted,
     "aetcd": Aetcd,
     "etcd-client-py": EtcdClientPy,
+    "py-consul": PyConsul,
+    "py-consul-one-session": PyConsulOneSession,
 }
 
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from benchmarks import python_clients
 from benchmarks.floor import Floor, measure_floor
 from benchmarks.load import Figure, h2load, wrk_script
-from benchmarks.systems import Etcd, Hraft, HraftV3, System, checkout_of
+from benchmarks.systems import Consul, Etcd, Hraft, HraftV3, System, checkout_of
 from hraft.etcd.messages import PutRequest, RangeRequest
 from hraft.etcd.protobuf import encode
 
@@ -105,6 +105,8 @@ def compare(arguments: argparse.Namespace) -> None:
     calls = [call for call in arguments.calls.split(",") if call]
     if unknown := set(calls) - set(python_clients.COUNTS):
         raise SystemExit(f"--calls: there is no {', '.join(sorted(unknown))}")
+    if loads and "consul" in arguments.systems.split(","):
+        raise SystemExit('consul is compared only through Python clients: pass --loads ""')
     rows: list[Row] = []
     client_rows: list[python_clients.ClientRow] = []
     with tempfile.TemporaryDirectory(dir=arguments.directory) as folder:
@@ -131,6 +133,7 @@ def compare(arguments: argparse.Namespace) -> None:
                 system.stop()
     if client_rows:
         print("", *python_clients.table(client_rows), sep="\n")
+        print("", *python_clients.beside_consul(client_rows), sep="\n")
     if rows:
         print("", *table(rows, [load.name for load in loads], [system.name for system in systems]), sep="\n")
     print(f"\nphysical limit: {floor}")
@@ -153,6 +156,8 @@ def _systems(arguments: argparse.Namespace, folder: Path) -> Iterator[System]:
         place.mkdir()
         if name == "etcd":
             yield Etcd(name, place)
+        elif name == "consul":
+            yield Consul(name, place)
         elif name in ("hraft", "hraft-v3"):
             yield (Hraft if name == "hraft" else HraftV3)(name, place, reactor=reactor)
         else:

@@ -1,4 +1,4 @@
-"""The part of `compare` with Python programs: the clients of hraft on hraft, beside the clients of etcd on etcd."""
+"""The part of `compare` with Python programs: the clients of hraft on hraft, beside those of etcd and Consul on their systems."""
 
 from __future__ import annotations
 
@@ -14,11 +14,12 @@ from dataclasses import asdict, dataclass
 
 from benchmarks import client_calls
 from benchmarks.client_calls import LISTED_COUNT, LISTED_PREFIX, VALUE, Job, Rate
-from benchmarks.systems import ROOT, Etcd, Hraft, HraftV3, System
+from benchmarks.systems import ROOT, Consul, Etcd, Hraft, HraftV3, System
 
 #: How many tasks make each call at a time. For a watch, it is the number of watches that each write must reach.
 COUNTS = {"put": (1, 64), "get": (1, 64), "increment": (1, 64), "lock": (1, 10, 64), "watch": (1, 64), "list": (1,)}
 _OWN_CLIENTS = ("AsyncioClient", "BlockingClient", "TwistedClient")
+_CONSUL_CLIENTS = {"put": ("py-consul",), "get": ("py-consul",), "lock": ("py-consul", "py-consul-one-session")}
 BEST = "etcd's best client"
 
 
@@ -33,7 +34,9 @@ class ClientRow:
     rate: Rate
 
 
-def _clients(system: System, call: str) -> Sequence[str]:
+def _clients(system: System, call: str, count: int) -> Sequence[str]:
+    if isinstance(system, Consul):
+        return _CONSUL_CLIENTS.get(call, ()) if count == 1 else ()
     if isinstance(system, Etcd):
         return ("aetcd", "etcd-client-py") if call in ("put", "get", "lock") else ("aetcd",)
     if isinstance(system, HraftV3):
@@ -43,15 +46,18 @@ def _clients(system: System, call: str) -> Sequence[str]:
 
 def measure_round(systems: Sequence[System], calls: Sequence[str], number: int, seconds: float) -> Iterator[ClientRow]:
     """Measure each client of each system under each load once. Other commits only run their AsyncioClient."""
+    # Consul has only the rows with one call at a time.
+    rows_count = 1 if {system.name for system in systems} == {"hraft", "consul"} else None
     for call in calls:
         for system in systems if call == "list" and not number else ():
-            _fill(system)
-        for count in COUNTS[call]:
+            if not isinstance(system, Consul):
+                _fill(system)
+        for count in COUNTS[call][:rows_count]:
             for system in systems if number % 2 == 0 else reversed(systems):
-                for client in _clients(system, call):
+                for client in _clients(system, call, count):
                     pids = [process.pid for process in system.processes]
                     job = Job(client, call, count, f"{client}-{call}-{count}-{number}", system.port, pids, seconds)
-                    name = client if system.name in ("hraft", "etcd") else f"{client} on {system.name}"
+                    name = client if system.name in ("hraft", "etcd", "consul") else f"{client} on {system.name}"
                     if (rate := _run(system, job)) is not None:
                         yield ClientRow(f"{call}, {count}", name, isinstance(system, Etcd), number, rate)
 
@@ -98,6 +104,14 @@ def ratios(rows: Sequence[ClientRow]) -> dict[str, dict[str, float]]:
             each = [rates[client, number] / rate for (name, number), rate in rates.items() if name == best]
             found.setdefault(load, {})[client] = statistics.median(each)
     return found
+
+
+def beside_consul(rows: Sequence[ClientRow]) -> Iterator[str]:
+    """Describe the rate of `BlockingClient` divided by that of py-consul in the same round. Both are blocking clients."""
+    for load, client in dict.fromkeys((row.load, row.client) for row in rows if row.client.startswith("py-consul")):
+        pairs = zip(_of(rows, load, "BlockingClient"), _of(rows, load, client), strict=False)
+        if each := [own.per_second / other.per_second for own, other in pairs]:
+            yield f"{load}: BlockingClient / {client} = {statistics.median(each):.2f} ({min(each):.2f} to {max(each):.2f})"
 
 
 def _of(rows: Sequence[ClientRow], load: str, client: str) -> list[Rate]:

@@ -1,6 +1,6 @@
 """The systems to compare:
 
-three nodes of hraft (from any checkout) or etcd, with real disks, started and stopped in the same way.
+three nodes of hraft (from any checkout), etcd or Consul, with real disks, started and stopped in the same way.
 """
 
 from __future__ import annotations
@@ -168,6 +168,44 @@ class Etcd(EtcdRequests):
         if status.get("leader") and status["leader"] == status.get("header", {}).get("member_id"):
             self.port = port
         return self.port == port
+
+
+class Consul(System):
+    """Consul's servers, with the Raft timing that its manual advises for production, and without the check for updates."""
+
+    def start(self, nodes_count: int) -> None:
+        program = shutil.which("consul")
+        if program is None:
+            raise SystemExit("consul is not installed; conda-forge has it")
+        ports = free_ports(3 * nodes_count)
+        for number in range(nodes_count):
+            http_port, raft_port, gossip_port = ports[3 * number : 3 * number + 3]
+            settings = {
+                "ports": {"http": http_port, "server": raft_port, "serf_lan": gossip_port, "serf_wan": -1, "dns": -1, "grpc": -1},
+                "performance": {"raft_multiplier": 1},
+                "disable_update_check": True,
+            }
+            (self.folder / f"n{number}.json").write_text(json.dumps(settings))
+            command = [program, "agent", "-server", f"-bootstrap-expect={nodes_count}", "-bind=127.0.0.1", "-log-level=warn"]
+            command += [f"-node=n{number}", f"-data-dir=n{number}", f"-config-file=n{number}.json"]
+            command += [f"-retry-join=127.0.0.1:{ports[2]}", "-retry-interval=1s"]
+            self._run(f"n{number}", command, {**os.environ, "CHECKPOINT_DISABLE": "1"})
+        self._wait(partial(self._is_ready, ports, nodes_count), "a leader, and healthy nodes")
+
+    def _is_ready(self, ports: list[int], nodes_count: int) -> bool:
+        """A session needs the health check of its node, which appears a moment after the election."""
+        try:
+            leader = json.loads(_get(ports[0], "/v1/status/leader"))
+            self.port = ports[ports.index(int(leader.rpartition(":")[2])) - 1]
+            return len(json.loads(_get(self.port, "/v1/health/state/passing"))) == nodes_count
+        except (OSError, http.client.HTTPException, ValueError):
+            return False
+
+    def write(self, key: str, value: str) -> tuple[str, str, str]:
+        return "PUT", f"/v1/kv/{key}", value
+
+    def read(self, key: str, is_linearizable: bool) -> tuple[str, str, str]:
+        return "GET", f"/v1/kv/{key}?{'consistent' if is_linearizable else 'stale'}", ""
 
 
 def checkout_of(commit: str, folder: Path) -> Path:

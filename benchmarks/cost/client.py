@@ -47,6 +47,10 @@ async def _lock(client: AsyncioClient, key: str, _number: int) -> None:
         await asyncio.sleep(0)
 
 
+async def _contended_lock(client: AsyncioClient, _key: str, number: int) -> None:
+    await _lock(client, "contended", number)
+
+
 class _Row(NamedTuple):
     call: Callable[[AsyncioClient, str, int], Awaitable[None]]
     #: How many calls one sample has.
@@ -63,6 +67,7 @@ _ROWS = {
     "put-64": _Row(_put, 512, tasks_count=64, samples_count=2),
     "get": _Row(_get, 20),
     "lock": _Row(_lock, 5),
+    "lock-10": _Row(_contended_lock, 30, tasks_count=10, samples_count=3),
 }
 
 

@@ -1,7 +1,7 @@
 """The ratios that docs/performance.md shows."""
 
 from benchmarks.client_calls import Rate
-from benchmarks.python_clients import ClientRow, ratios, table
+from benchmarks.python_clients import ClientRow, beside_consul, ratios, table
 
 
 def test_the_best_client_of_etcd_in_the_same_round():
@@ -19,3 +19,9 @@ def test_the_best_client_of_etcd_in_the_same_round():
     assert {"put, 1": {"own": 1.0}, "lock, 1": {"own": 0.25}} == ratios(rows)
     assert "| put, 1 | own | 40.0 | 1.00 | 1 | 2 |" in table(rows)
     assert {} == ratios([row for row in rows if not row.is_etcd])
+
+
+def test_consul_is_compared_with_the_blocking_client_in_the_same_round():
+    rates = {"BlockingClient": (10, 40, 90), "py-consul": (20, 10, 60), "AsyncioClient": (1, 1, 1)}
+    rows = [ClientRow("put, 1", name, False, number, Rate(rates[name][number], 1, 2)) for number in range(3) for name in rates]
+    assert ["put, 1: BlockingClient / py-consul = 1.50 (0.50 to 4.00)"] == list(beside_consul(rows))
