@@ -36,3 +36,13 @@ class FailingWatchTests(ClientTestCase):
     def test_the_next_watch_does_not_wait_at_the_node_that_the_last_one_has_left(self):
         self.check(self.cluster.hang, is_mirror=False)
         self.done(self.client.watch("b").__aenter__())
+
+    def test_a_watch_that_succeeds_at_a_node_that_has_failed_before_does_not_move_the_renewals_back(self):
+        first, *others = self.cluster.nodes
+        self.cluster.clusters = dict.fromkeys(self.cluster.nodes, "a" * 32)
+        endpoints = self.client._caller.endpoints
+        endpoints._order = (*others, first)
+        for url in others:
+            endpoints.failed(url)
+        self.client._caller._has_checked_clusters = True
+        self.check(self.cluster.hang, is_mirror=True)
