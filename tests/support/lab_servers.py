@@ -59,10 +59,18 @@ SOLVED = changed(
         'self.keys.update(change["keys"])': APPLYING,
     },
 )
+IDS_IN_MEMORY = """if request_id and request_id in self.request_ids:
+            return 200, ""
+        self.request_ids.add(request_id)
+        if request_id and self.raft.role != "leader":
+            return 503, ""
+        peer = self.peers.get("""
 #: Each mistake has its change to the solved server, the number of the scenario that finds it, and words of the explanation.
 MISTAKES = {
     "answers before the commit": ({"await applied.addTimeout(WRITE_TIMEOUT_SECONDS, reactor)": "pass"}, 1, "after the commit"),
     "refuses all reads": ({"await self.server.write({})": '503, "no"'}, 1, "must answer a read"),
+    "takes a timeout for success": ({'504, "the outcome is unknown"': '200, ""'}, 2, "cannot have reached the leader"),
+    "keeps ids outside the log": ({"peer = self.peers.get(": IDS_IN_MEMORY, ', "request": request_id': ""}, 3, "from the log"),
     "keeps ids while it leads": ({'get("request"):': 'get("request") and self.raft.role == "leader":'}, 3, "from the log"),
     "forwards no id": ({"json.dumps([keys, request_id])": "json.dumps([keys])"}, 3, "must forward the request id"),
     "forwards its reads": ({"server.write({})": "server.forward({})"}, 4, "forwards the empty change"),

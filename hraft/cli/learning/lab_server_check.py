@@ -21,6 +21,8 @@ def check_server(server_path: str, raft_path: str) -> bool:
     old_handler = signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     try:
         passed_count = _play_all(os.path.abspath(server_path), os.path.abspath(raft_path))
+    except BrokenPipeError:
+        raise
     except OSError as error:
         raise click.ClickException(f"cannot run the nodes: {error}") from error
     finally:

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from math import inf
+from time import monotonic
 from typing import NamedTuple
 
 from hraft.lab.server_check.network import NODES
@@ -14,8 +15,9 @@ from hraft.lab.server_check.processes import Cluster, Failed, NoLeader, Request
 
 #: The writes that a stopped follower misses. Together, their values are larger than one message with 25 of these entries.
 _MISSED_COUNT, _MISSED_VALUE = 50, "x" * 400
-_READS_COUNT = 8
-_RESTARTS_COUNT = 3
+_READS_COUNT = 4
+_WAITING_SECONDS = 0.3
+_RESTARTS_COUNT = 5
 _ACKNOWLEDGE = "The leader must acknowledge a write with status 200."
 _STALE_FOLLOWER = (
     "A follower has returned an outdated value with status 200. It must refuse the read, or get the value from the leader. "
@@ -58,9 +60,15 @@ def cut_off_leader(cluster: Cluster) -> None:
 
 
 def write_to_follower(cluster: Cluster) -> None:
+    """Check that a follower acknowledges a write if, and only if, the leader has committed it."""
     rule = "A follower must forward a write to the leader, and respond with status 200."
     cluster.show(cluster.insist(lambda: cluster.followers()[0], Request("color", "green"), rule))
     _expect(cluster, "color", "green", "The follower may respond only after the leader has committed the write.")
+    follower = cluster.followers()[0]
+    cluster.network.cut_off(follower)
+    cluster.note(f"n{follower} is cut off from the other nodes.")
+    if cluster.show(cluster.send(follower, Request("color", "yellow"))).status == 200:
+        raise Failed("The follower has acknowledged a write that cannot have reached the leader. Wait for the leader's response.")
 
 
 def retry(cluster: Cluster) -> None:
@@ -72,8 +80,15 @@ def retry(cluster: Cluster) -> None:
     _expect(cluster, "owner", "bob", "A retry must not be applied again.")
     # At least one follower has helped to commit the writes, and so has heard from the leader.
     for follower in cluster.followers():
+        cluster.note(f"Alice retries at the follower n{follower}.")
         cluster.show(cluster.send(follower, alice))
         _expect(cluster, "owner", "bob", "A follower must forward the request id together with the write.")
+    # No follower may get this request id from a client, so that the next leader can have it only from the log.
+    cluster.transcript.clear()
+    alice = alice._replace(request_id="alice-2")
+    _write(cluster, alice)
+    _expect(cluster, "owner", "alice", "A request with a new id is no retry, even if an earlier request had the same body.")
+    _write(cluster, Request("owner", "bob", "bob-2"))
     old = cluster.leader()
     cluster.kill(old)
     cluster.note(f"n{old} is killed, and n{cluster.leader()} becomes the leader.")
@@ -86,6 +101,9 @@ def lagging_follower(cluster: Cluster) -> None:
     for _ in range(_RESTARTS_COUNT):
         if _read_from_lagging_follower(cluster):
             break
+    else:
+        cluster.transcript.clear()
+        raise Failed("There is no result, because elections have disturbed each attempt. Run the check on a less busy machine.")
     _expect(cluster, "color", "blue", "It has acknowledged that write.")
 
 
@@ -105,18 +123,18 @@ def _read_from_lagging_follower(cluster: Cluster) -> bool:
     cluster.start(follower)
     cluster.note(f"n{follower} starts again, and a slow network keeps it from catching up.")
     cluster.wait_for(lambda: cluster.network.allowed_bytes[follower] < allowed_bytes, NoLeader())
-    is_waiting = False
-    for _ in range(_READS_COUNT):
+    undisturbed_count = 0
+    while undisturbed_count < _READS_COUNT and cluster.term() == term:
         cluster.pause()
+        sent_at = monotonic()
         read = cluster.send(follower, Request("color"))
         if read.status == 200 and not read.has_value("blue"):
             cluster.show(read)
             raise Failed(_STALE_FOLLOWER)
-        # A right follower may also wait until it has caught up. Its request then times out.
-        if is_waiting := read.status in (None, 504):
-            break
+        # A right follower may also wait until it has caught up. Its election timer then fires during the read.
+        undisturbed_count += _READS_COUNT if monotonic() - sent_at > _WAITING_SECONDS else 1
     cluster.network.allow(follower, inf)
-    return is_waiting or cluster.term() == term
+    return undisturbed_count >= _READS_COUNT
 
 
 class Scenario(NamedTuple):
