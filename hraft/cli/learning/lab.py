@@ -126,9 +126,7 @@ def check(file: str, runs_count: int, seed: int, html: str | None, server: str |
         deviations = shortest_deviations(student_file, results)
     except CodeError as error:
         if server is not None:
-            say(
-                f"{click.format_filename(file)} cannot be loaded as a Raft. Name your Raft first, and your server after --server."
-            )
+            say(f"{click.format_filename(file)} cannot be loaded as a Raft. If it is your server, swap the two files.")
         fail(error)
     events_count = sum(result.events_count for result in results)
     say(f"No bug was found in {len(STAGES) * runs_count:,} runs, with {events_count:,} calls of your methods.")

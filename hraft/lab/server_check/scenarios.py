@@ -84,10 +84,10 @@ def retry(cluster: Cluster) -> None:
         cluster.show(cluster.send(follower, alice))
         _expect(cluster, "owner", "bob", "A follower must forward the request id together with the write.")
     # No follower may get this request id from a client, so that the next leader can have it only from the log.
-    cluster.transcript.clear()
     alice = alice._replace(request_id="alice-2")
     _write(cluster, alice)
     _expect(cluster, "owner", "alice", "A request with a new id is no retry, even if an earlier request had the same body.")
+    del cluster.transcript[1:-1]
     _write(cluster, Request("owner", "bob", "bob-2"))
     old = cluster.leader()
     cluster.kill(old)

@@ -45,4 +45,5 @@ class FailingWatchTests(ClientTestCase):
         for url in others:
             endpoints.failed(url)
         self.client._caller._has_checked_clusters = True
-        self.check(self.cluster.hang, is_mirror=True)
+        self.check(self.cluster.hang, is_mirror=False)
+        self.done(self.client.watch("b").__aenter__())

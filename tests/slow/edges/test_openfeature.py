@@ -100,6 +100,7 @@ def test_a_larger_percentage_adds_users_and_another_flag_has_other_users(flags):
         assert percent == pytest.approx(len(earlier) / 20, abs=3)
     assert 25 == pytest.approx(len(earlier & flags.users("other")) / 20, abs=3)
     assert (True, ErrorCode.TARGETING_KEY_MISSING) == flags.check("f", True)
+    # The SDK takes the integer 0 for a missing targeting key.
     assert earlier - {0} == {user for user in range(1, 2000) if flags.sdk.get_boolean_value("f", False, EvaluationContext(user))}
 
 
