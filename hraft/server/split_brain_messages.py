@@ -46,17 +46,23 @@ def shutdown_advice(own: ClusterClaim, other: ClusterClaim) -> str:
         )
     # An unused restore also needs its directory, because its backup may have writes that the other cluster lacks.
     keep = "Keep this directory: it may have writes that the other cluster lacks."
-    if own.is_restored and is_in_use(own, towards=other):
+    has_own_writes = own.is_restored and is_in_use(own, towards=other)
+    if has_own_writes:
         keep = "KEEP THIS DIRECTORY: it may have the only copy of the writes that its cluster has acknowledged."
+    choices = [
+        "To join the other cluster, move this directory away, run `hraft members replace` if this node was a member there, and "
+        "start the node with an empty data directory.",
+        "To continue with this data, stop all nodes of the other cluster, and run `hraft recover`.",
+    ]
+    if has_own_writes and other.recovered_from != own.cluster:
+        choices.reverse()
     sentences = [
         "both come from the same data, and only one may serve.",
         keep,
         "No node will start with this directory again.",
         *_origins(own, other),
         "Run `hraft doctor` before you choose a cluster.",
-        "To continue with this data, stop all nodes of the other cluster, and run `hraft recover`.",
-        "To join the other cluster, move this directory away, run `hraft members replace` if this node was a member there, and "
-        "start the node with an empty data directory.",
+        *choices,
         "For a staging copy, run `hraft recover`, and remove that cluster's addresses from --join.",
         f"See {MANUAL}",
     ]

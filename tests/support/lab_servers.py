@@ -61,7 +61,7 @@ SOLVED = changed(
 )
 IDS_IN_MEMORY = """if request_id and request_id in self.request_ids:
             return 200, ""
-        self.request_ids.add(request_id)
+        self.request_ids.add(request_id or "")
         if request_id and self.raft.role != "leader":
             return 503, ""
         peer = self.peers.get("""
