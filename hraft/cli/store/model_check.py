@@ -30,6 +30,7 @@ from hraft.cli.store.lossless_tables import with_lossless_tables
 from hraft.cli.store.model_variables import Variables, settings_in
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
+from hraft.client.mirrors.settings.documents import IS_TRUE_STRING
 from hraft.client.mirrors.settings.paths import Path, path_of
 from hraft.client.mirrors.settings.reader import USE_INIT_SETTINGS, Findings
 from hraft.client.mirrors.settings.sources import Role, ignores_arguments, library_version, only_sources
@@ -290,7 +291,12 @@ class ModelCheck:
         tables = {_text(key) for key, value in of_file.items() if isinstance(value, Table)}
         doubts = {key: _TEXT_IN_TABLE if key in tables else doubt for key, doubt in findings.doubts.items()}
         report = self._report_of_comparison
-        for key, text in report.warnings(doubts, findings.conversion.document.from_defaults) if report else doubts.items():
+        document = findings.conversion.document
+        warnings = list(report.warnings(doubts, document.from_defaults) if report else doubts.items())
+        # A mirror cannot tell that "false" was a string in the file, so it warns of such a key, too.
+        true_strings = {_text(self._prefix) + name for name, remark in document.remarks.items() if remark == IS_TRUE_STRING}
+        warnings += [(key, f"a mirror {IS_TRUE_STRING.format('it')}") for key in sorted(true_strings - dict(warnings).keys())]
+        for key, text in warnings:
             self._warn(f"{key!r}: {text}")
 
     def _reordered_tables(self, findings: Findings, stored: Collection[str]) -> list[str]:

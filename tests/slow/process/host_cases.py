@@ -283,7 +283,7 @@ def signals_beside_writers(signals_count):
 def unfinished_generator(what):
     def rows():
         arguments = {"once": (KEY, "1"), "lease": ()}.get(what, (KEY,))
-        with getattr(client, what)(*arguments):
+        with getattr(client, what)(*arguments) as _:
             yield
 
     kept.append(rows())
