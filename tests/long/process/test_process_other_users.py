@@ -44,6 +44,7 @@ SUDO = """
 import os, signal, subprocess, sys
 
 script = f"trap '{sys.argv[1]}' TERM; echo $$ $PPID {os.getppid()}; while :; do sleep 0.05; done 2> /dev/null"
+signal.signal(signal.SIGTERM, signal.SIG_DFL)
 awaited = [signal.SIGTERM, signal.SIGCHLD]
 signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
 job = subprocess.Popen(["sh", "-c", script, "other-user"], preexec_fn=lambda: signal.pthread_sigmask(signal.SIG_SETMASK, []))
