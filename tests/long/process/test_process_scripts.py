@@ -47,7 +47,9 @@ def test_a_script_that_forgets_to_close(tmp_path: Path) -> None:
     text = "try:\n    client.get('a')\nexcept Unavailable as error:\n    print(type(error).__name__)\n"
     with script(text, tmp_path, 0.5, free_ports(1)[0]) as process:
         out, errors = process.communicate(timeout=120)
-    assert (0, "made\nUnavailable\n", "") == (process.returncode, out, errors)
+    assert (0, "made\nUnavailable\n") == (process.returncode, out)
+    [warning] = errors.splitlines()
+    assert warning.startswith("no node serves requests: ")
 
 
 @pytest.mark.parametrize(
