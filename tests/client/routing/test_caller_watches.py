@@ -28,9 +28,9 @@ class FailingWatchTests(ClientTestCase):
     def test_a_mirror_waits_longer_for_its_watch_at_a_slow_node(self):
         self.client._caller.response_times.add(2)
         self.cluster.faults.extend([self.cluster.passed, self.cluster.hang])
-        self.kept = self.done(self.client.mirror("a").__aenter__(), 25)
+        self.kept = self.done(self.client.mirror("a").__aenter__(), 14)
         self.assertEqual(1, len(self.requests("GET", "/v1/watch")))
-        self.cluster.advance(10)
+        self.cluster.advance(2)
         self.assertEqual(2, len(self.requests("GET", "/v1/watch")))
 
     def test_the_next_watch_does_not_wait_at_the_node_that_the_last_one_has_left(self):
