@@ -102,7 +102,12 @@ def test_a_documented_difference_does_not_excuse_another_one(store):
 
 
 def test_a_doubt_that_the_comparison_refutes_is_no_warning(store):
-    assert (0, "") == store.imports(Computed, {"verify": "false"})
+    assert (0, "") == store.imports(Computed, {"verify": "true"})
+
+
+def test_a_string_that_looks_false_gets_the_warning_of_the_mirror(store):
+    code, messages = store.imports(Computed, {"verify": "false"})
+    assert (0, 1) == (code, messages.count("which is true in Python"))
 
 
 def test_a_date_of_yaml_in_a_field_without_a_type_gets_a_warning(store):
