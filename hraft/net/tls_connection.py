@@ -15,6 +15,7 @@ The price is about 6 % more CPU time for each request on an open connection.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 from OpenSSL import SSL
@@ -31,7 +32,7 @@ from twisted.internet.interfaces import (
 from twisted.internet.protocol import connectionDone
 from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory
 from twisted.python.failure import Failure
-from zope.interface import implementer
+from zope.interface import Provides, implementer, providedBy
 
 from hraft.errors import HandshakeFailed
 from hraft.net.certificates import is_ip
@@ -48,6 +49,15 @@ TLS_QUEUE_SECONDS = TLS_HANDSHAKE_TIMEOUT_SECONDS * 0.7
 
 #: The first byte of every TLS connection: the type of a handshake record.
 _HANDSHAKE = b"\x16"
+
+
+@cache
+def _keep_declarations(interfaces: Any) -> list[object]:
+    """Keep the declarations alive that Twisted creates for each new connection, one for each of its transport's `interfaces`.
+
+    zope.interface caches declarations only weakly, and rebuilding them is a large part of the cost of accepting a connection.
+    """
+    return [Provides(SecuredConnection, interface) for interface in interfaces]
 
 
 class SecuredConnection(BufferingTLSTransport):
@@ -87,6 +97,7 @@ class SecuredConnection(BufferingTLSTransport):
 
     def makeConnection(self, transport: Any) -> None:
         self._timer = self.factory.clock.callLater(TLS_HANDSHAKE_TIMEOUT_SECONDS, self._too_slow)
+        _keep_declarations(providedBy(transport))
         super().makeConnection(transport)  # type: ignore[no-untyped-call]
         self._settle()
 
