@@ -5,8 +5,9 @@ give up before they are served, and has no time left for lease renewals. So a ne
 and the node follows these rules:
 
 1. It starts one handshake in each event loop iteration. The connected clients are served in between.
-2. While it has postponed other work, it starts a handshake only in every `BEHIND_TURNS_COUNT`th iteration. It never stops
-   altogether, because health checks and some lease renewals need a new connection.
+2. While it has postponed other work, it starts a handshake only in every `BEHIND_TURNS_COUNT`th iteration. While a lease
+   renewal is late, it starts one only in every `LATE_TURNS_COUNT`th iteration. It never stops altogether, because health checks
+   and some lease renewals need a new connection.
 3. It starts the newest connection first. In a long queue, the oldest client would time out during its first request.
 4. It closes a socket whose client has left, without building anything for it. This needs Linux.
 5. A connection that has sent nothing does not count as a handshake, so that such connections cannot keep others waiting.
@@ -29,6 +30,10 @@ from twisted.logger import Logger
 from hraft.operating_system.network import has_unread_data, is_connected
 
 BEHIND_TURNS_COUNT: Final = 4
+#: A renewal passes through many event loop iterations on several nodes, so it can be late although no node has postponed work.
+#: The pause is counted in iterations, and not in seconds, so that it is short on an idle node that merely waits for a leader.
+LATE_RENEWAL_SECONDS: Final = 0.5
+LATE_TURNS_COUNT: Final = 32
 #: The most sockets that a port adds to its queue in one event loop iteration, and the most abandoned sockets that it closes.
 SOCKETS_PER_TURN_COUNT: Final = 128
 #: A connection that has waited this long in the queue shows that the node is overloaded.
@@ -49,7 +54,9 @@ class AcceptPacing:
 
     def __init__(self, clock: IReactorTime, is_behind: Callable[[], bool], free_count: Callable[[], int]) -> None:
         self.clock = clock
-        self.is_behind = is_behind
+        self._is_behind = is_behind
+        #: Returns how long the oldest lease renewal in progress has waited. The server sets this when its node starts.
+        self.renewal_wait_seconds: Callable[[], float] = lambda: 0.0
         self._free_count = free_count
         self._queues: list[_SocketQueue] = []
         #: The number of connections that have waited for `OVERLOAD_SECONDS` or longer.
@@ -61,6 +68,12 @@ class AcceptPacing:
         queue = _SocketQueue(port.socket, port.doRead, self)
         port.socket, port.doRead = queue, queue.fill
         self._queues.append(queue)
+
+    def interval_turns(self) -> int:
+        """Return the current number of event loop iterations from one handshake to the next."""
+        if self.renewal_wait_seconds() >= LATE_RENEWAL_SECONDS:
+            return LATE_TURNS_COUNT
+        return BEHIND_TURNS_COUNT if self._is_behind() else 1
 
     def room_count(self) -> int:
         """Return how many more sockets the queues of all ports may take."""
@@ -117,7 +130,7 @@ class _SocketQueue:
         self._next_turn = None
         self._closed_count = 0
         self._skipped_turns_count += 1
-        if self._skipped_turns_count >= BEHIND_TURNS_COUNT or not self._pacing.is_behind():
+        if self._skipped_turns_count >= self._pacing.interval_turns():
             self._skipped_turns_count = 0
             self._has_started_handshake = False
             self._start()

@@ -26,7 +26,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from heapq import heappop, heappush
-from typing import cast
+from typing import TypeVar, cast
 
 import msgspec
 from twisted.internet.defer import Deferred, fail
@@ -54,6 +54,8 @@ _log = Logger()
 _REVOKED_COUNT = 1_000
 #: With more than _MANY_LEASES_COUNT leases, the leader waits at least _CHECK_SECONDS after a check that found nothing to do.
 _MANY_LEASES_COUNT, _CHECK_SECONDS = 1_000, 0.05
+
+T = TypeVar("T")
 
 
 class LeaseTimes(msgspec.Struct, frozen=True):
@@ -141,6 +143,8 @@ class LeaseClock:
         self._leadership: _Leadership | None = None
         self._next_check: IDelayedCall | None = None
         self._is_proposing = False
+        #: The renewals in progress for this node's clients, and their start times, oldest first.
+        self._renewals: dict[Deferred[LeaseTimes], float] = {}
         self.work = CooperativeScheduler(clock, APPLY_TURN_SECONDS)
         self._key_expiry = KeyExpiry(clock, node, self._store)
         node.answer_questions(self._answer)
@@ -159,7 +163,18 @@ class LeaseClock:
         Fails with LeaseNotFound if the lease does not exist. The caller should retry after the other failures: NotLeader,
         ReadFailed, OutcomeUnknown, and ProposalDropped (for example, while the leader is in the process of ending the lease).
         """
-        return self._ask(_KeepAlive(lease))
+        renewal = self._ask(_KeepAlive(lease))
+        self._renewals[renewal] = self._clock.seconds()
+        return renewal.addBoth(self._renewal_ended, renewal)
+
+    def _renewal_ended(self, outcome: T, renewal: Deferred[LeaseTimes]) -> T:
+        del self._renewals[renewal]
+        return outcome
+
+    def renewal_wait_seconds(self) -> float:
+        """Return how long the oldest unfinished call of `keep_alive` has waited, or 0 if there is none."""
+        now = self._clock.seconds()
+        return now - next(iter(self._renewals.values()), now)
 
     def times(self, lease: int) -> Deferred[LeaseTimes]:
         """Return the remaining time of a lease. Fails as `keep_alive` does."""

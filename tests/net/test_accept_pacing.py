@@ -9,7 +9,14 @@ from twisted.internet import tcp
 from twisted.internet.protocol import Factory, connectionDone
 from twisted.logger import capturedLogs
 
-from hraft.net.accept_pacing import BEHIND_TURNS_COUNT, LONGEST_WAIT_SECONDS, OVERLOAD_SECONDS, AcceptPacing
+from hraft.net.accept_pacing import (
+    BEHIND_TURNS_COUNT,
+    LATE_RENEWAL_SECONDS,
+    LATE_TURNS_COUNT,
+    LONGEST_WAIT_SECONDS,
+    OVERLOAD_SECONDS,
+    AcceptPacing,
+)
 from tests.support.requirements import needs_linux
 
 pytestmark = needs_linux
@@ -75,6 +82,14 @@ def test_a_server_that_is_always_behind_starts_fewer_handshakes_but_never_stops(
     server.is_behind = True
     server.connect(20)
     assert 3 == len(server.turn(3 * BEHIND_TURNS_COUNT))
+
+
+def test_handshakes_slow_down_while_a_renewal_is_late_but_never_stop(server):
+    server.connect(20)
+    server.pacing.renewal_wait_seconds = lambda: LATE_RENEWAL_SECONDS
+    assert 3 == len(server.turn(3 * LATE_TURNS_COUNT))
+    server.pacing.renewal_wait_seconds = lambda: LATE_RENEWAL_SECONDS / 2
+    assert 8 == len(server.turn(5))
 
 
 def test_nothing_is_built_for_clients_that_have_left(server):

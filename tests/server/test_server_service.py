@@ -11,12 +11,13 @@ from unittest import TestCase
 from unittest.mock import patch
 
 import pytest
-from twisted.internet.defer import succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.logger import capturedLogs, formatEvent
 
 from hraft.errors import BadCommand, DirectoryUnusable
 from hraft.kv.results import Written
 from hraft.kv.store import KeyValueStore
+from hraft.net.accept_pacing import LATE_RENEWAL_SECONDS, LATE_TURNS_COUNT
 from hraft.server.service import HraftService
 from hraft.storage.files import LocalFileSystem
 from tests.support.manual_thread import NullReactor
@@ -83,6 +84,20 @@ class ServiceTests(TestCase):
         service.submit(b'{"op":"later"}').addErrback(errors.append)
         self.assertEqual([BadCommand], [failure.type for failure in errors])
         service.stopService()
+
+    def test_a_late_renewal_slows_down_new_connections(self) -> None:
+        reactor, reply = NullReactor(), Deferred()
+        service = HraftService(reactor, parse("--inmem"))
+        with patch("hraft.server.service.listen", return_value=SimpleNamespace(stop=lambda: succeed(None))):
+            service.startService()
+        self.addCleanup(service.stopService)
+        with patch.object(service.node, "ask_leader", return_value=reply):
+            Outcome(service.leases.keep_alive(1))
+        self.assertEqual(1, service._site.pacing.interval_turns())
+        reactor.advance(LATE_RENEWAL_SECONDS)
+        self.assertEqual(LATE_TURNS_COUNT, service._site.pacing.interval_turns())
+        reply.cancel()
+        self.assertEqual(1, service._site.pacing.interval_turns())
 
     def test_a_single_node_warns_once_about_results_that_json_changes(self) -> None:
         """The results of a store are no reason, also if a subclass adds others."""

@@ -9,7 +9,7 @@ from typing import Any
 from unittest import TestCase, mock
 
 import pytest
-from twisted.internet.defer import fail
+from twisted.internet.defer import CancelledError, Deferred, fail
 
 from hraft import limits
 from hraft.errors import BadCommand, HraftError, LeaseNotFound, NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed
@@ -100,6 +100,22 @@ class TimeTests(Case):
         self.assertTrue(self.lives(lease))
         self.cluster.advance(0.1 + SOON_SECONDS)
         self.assertFalse(self.lives(lease))
+
+    def test_the_wait_of_the_oldest_renewal_is_reported_until_it_ends(self) -> None:
+        """A renewal stops counting when it succeeds, fails or is cancelled."""
+        lease, leases = self.grant(60), self.cluster._node(self.first).running.leases
+        self.asked(self.first, lease)
+        replies = [Deferred(), Deferred()]
+        with mock.patch.object(leases._node, "ask_leader", side_effect=replies):
+            leases.keep_alive(lease).addErrback(lambda failure: failure.trap(ReadFailed))
+            self.cluster.advance(2)
+            second = leases.keep_alive(lease).addErrback(lambda failure: failure.trap(CancelledError))
+        self.cluster.advance(1)
+        self.assertAlmostEqual(3, leases.renewal_wait_seconds(), delta=0.1)
+        replies[0].errback(ReadFailed("no quorum"))
+        self.assertAlmostEqual(1, leases.renewal_wait_seconds(), delta=0.1)
+        second.cancel()
+        self.assertEqual(0, leases.renewal_wait_seconds())
 
     def test_reading_the_remaining_time_does_not_renew(self) -> None:
         """Reading the remaining time does not renew the lease."""
