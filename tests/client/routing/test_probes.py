@@ -1,4 +1,4 @@
-"""Which connection the probe of a late renewal uses."""
+"""The probes of a late renewal: how many are sent, and which connection they use."""
 
 from unittest.mock import Mock
 
@@ -22,3 +22,32 @@ def test_a_probe_only_uses_an_idle_connection_if_a_later_call_has_left_one(is_st
     scope.driver.seconds.return_value = 1.0
     renewal.more_seconds()
     assert (1, is_streamed) == (scope.driver.start.call_count, scope.driver.close_idle_connections.called)
+
+
+def unanswered_probes_count(scheme="https", is_renewal=True, has_connection=False, has_watch=False, is_overloaded=False):
+    """Return how many probes a request sends before the last second of its ten, if no new connection is accepted."""
+    scope, urls = Mock(reason=None), [f"{scheme}://node{number}:11000" for number in range(3)]
+    clock = scope.driver.seconds
+    clock.return_value = 3.3
+    probes = Probes(scope, EndpointList(urls, clock), lambda url, seconds: None)
+    if has_connection:
+        probes.connection_kept_at[urls[0]] = -5.0
+    if has_watch:
+        probes.heard_at[urls[0]] = 1.0
+    if is_overloaded:
+        probes.overloaded_until = 30.0
+    wait = Wait(probes, urls[0], 0.0, 3.3, 10.0, Request("POST", "/", is_renewal=is_renewal), True, None)
+    while clock.return_value < 9:
+        clock.return_value += wait.more_seconds()
+    return scope.driver.start.call_count
+
+
+@pytest.mark.parametrize("case", [{}, {"has_watch": True}, {"is_overloaded": True}], ids=str)
+def test_a_renewal_that_needs_a_tls_connection_tries_about_once_a_second(case):
+    """Its node has failed, and newer connections overtake its own in the queues of the other nodes."""
+    assert 6 <= unanswered_probes_count(**case) <= 9
+
+
+@pytest.mark.parametrize("case", [{"scheme": "http"}, {"is_renewal": False}, {"has_connection": True}], ids=str)
+def test_other_late_requests_open_few_connections(case):
+    assert 3 == unanswered_probes_count(**case)
