@@ -1,6 +1,7 @@
 """The probes of a late renewal: how many are sent, and which connection they use."""
 
-from unittest.mock import Mock
+from math import inf
+from unittest.mock import Mock, call
 
 import pytest
 
@@ -24,8 +25,8 @@ def test_a_probe_only_uses_an_idle_connection_if_a_later_call_has_left_one(is_st
     assert (1, is_streamed) == (scope.driver.start.call_count, scope.driver.close_idle_connections.called)
 
 
-def unanswered_probes_count(scheme="https", is_renewal=True, has_connection=False, has_watch=False, is_overloaded=False):
-    """Return how many probes a request sends before the last second of its ten, if no new connection is accepted."""
+def probed_urls(scheme="https", is_renewal=True, has_connection=False, has_watch=False, is_overloaded=False, connects_at=inf):
+    """Return the nodes that a request probes in the first eight seconds of its ten, if no new connection is accepted."""
     scope, urls = Mock(reason=None), [f"{scheme}://node{number}:11000" for number in range(3)]
     clock = scope.driver.seconds
     clock.return_value = 3.3
@@ -37,17 +38,22 @@ def unanswered_probes_count(scheme="https", is_renewal=True, has_connection=Fals
     if is_overloaded:
         probes.overloaded_until = 30.0
     wait = Wait(probes, urls[0], 0.0, 3.3, 10.0, Request("POST", "/", is_renewal=is_renewal), True, None)
-    while clock.return_value < 9:
+    while clock.return_value < 8:
         clock.return_value += wait.more_seconds()
-    return scope.driver.start.call_count
+        if clock.return_value > connects_at:  # Another call has got a connection, which no probe may close.
+            probes.connection_kept_at[urls[0]] = connects_at
+            assert call(urls[0]) not in scope.driver.close_idle_connections.call_args_list
+    return [started.args[0].args[0].url for started in scope.driver.start.call_args_list]
 
 
-@pytest.mark.parametrize("case", [{}, {"has_watch": True}, {"is_overloaded": True}], ids=str)
+@pytest.mark.parametrize("case", [{}, {"has_watch": True}, {"is_overloaded": True}, {"connects_at": 4}], ids=str)
 def test_a_renewal_that_needs_a_tls_connection_tries_about_once_a_second(case):
     """Its node has failed, and newer connections overtake its own in the queues of the other nodes."""
-    assert 6 <= unanswered_probes_count(**case) <= 9
+    urls = probed_urls(**case)
+    assert 5 <= len(urls) <= 9
+    assert max(map(urls.count, urls)) <= 3, "any one node may be silent"
 
 
 @pytest.mark.parametrize("case", [{"scheme": "http"}, {"is_renewal": False}, {"has_connection": True}], ids=str)
 def test_other_late_requests_open_few_connections(case):
-    assert 3 == unanswered_probes_count(**case)
+    assert 3 == len(probed_urls(**case))
