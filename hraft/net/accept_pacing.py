@@ -7,12 +7,14 @@ and the node follows these rules:
 1. It starts one handshake in each event loop iteration. The connected clients are served in between.
 2. While it has postponed other work, it starts a handshake only in every `BEHIND_TURNS_COUNT`th iteration. While a lease
    renewal is late, it starts one only in every `LATE_TURNS_COUNT`th iteration. It never stops altogether, because health checks
-   and some lease renewals need a new connection.
+   need a new connection.
 3. It starts the newest connection first. In a long queue, the oldest client would time out during its first request.
 4. It closes a socket whose client has left, without building anything for it. This needs Linux.
 5. A connection that has sent nothing does not count as a handshake, so that such connections cannot keep others waiting.
 6. A queued socket takes the place of a connection, because it needs a file descriptor. If no place is free, new connections wait
    in the kernel, and the node takes them from there by the same rules, but oldest first.
+7. A connection for a lease renewal (`hraft.net.urgent_connections`) overtakes the others, and is exempt from rule 2. While such
+   connections are queued, the others get every `LATE_TURNS_COUNT`th iteration.
 """
 
 from __future__ import annotations
@@ -21,13 +23,15 @@ import errno
 import socket
 from collections import deque
 from collections.abc import Callable
+from itertools import islice
 from math import inf
 from typing import Any, Final, NamedTuple
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
-from hraft.operating_system.network import has_unread_data, is_connected
+from hraft.net.urgent_connections import HELLO_BYTES, is_urgent_hello, is_whole_hello
+from hraft.operating_system.network import is_connected, peek
 
 BEHIND_TURNS_COUNT: Final = 4
 #: A renewal passes through many event loop iterations on several nodes, so it can be late although no node has postponed work.
@@ -77,7 +81,7 @@ class AcceptPacing:
 
     def room_count(self) -> int:
         """Return how many more sockets the queues of all ports may take."""
-        return self._free_count() - sum(len(queue.waiting) for queue in self._queues)
+        return self._free_count() - sum(len(queue.waiting) + len(queue.urgent) for queue in self._queues)
 
     def record_wait(self, arrived_at: float) -> None:
         """Record that a socket leaves its queue, and report an overload if it has waited long."""
@@ -107,8 +111,13 @@ class _SocketQueue:
         self._listener = listener
         self._start = start
         self._pacing = pacing
-        #: The queued sockets, oldest first.
+        #: The ordinary and the urgent sockets in the queue, oldest first.
         self.waiting: deque[_Waiting] = deque()
+        self.urgent: deque[_Waiting] = deque()
+        #: An ordered set of the sockets in `waiting` whose ClientHello has not been seen yet. They may turn out to be urgent.
+        self._unclassified: dict[_Waiting, None] = {}
+        #: The sockets whose turn it is: `waiting` or `urgent`.
+        self._source = self.waiting
         self._next_turn: IDelayedCall | None = None
         self._skipped_turns_count = self._closed_count = 0
         self._has_started_handshake = False
@@ -120,9 +129,11 @@ class _SocketQueue:
         """Move new sockets into the queue. The reactor calls this in each event loop iteration in which the kernel has some."""
         for _ in range(min(SOCKETS_PER_TURN_COUNT, self._pacing.room_count())):
             try:
-                self.waiting.append(_Waiting(*self._listener.accept(), self._pacing.clock.seconds()))
+                entry = _Waiting(*self._listener.accept(), self._pacing.clock.seconds())
             except OSError:  # If the error persists, Twisted gets it from `accept`, and handles it.
                 break
+            self.waiting.append(entry)
+            self._unclassified[entry] = None
         if self._next_turn is None:
             self._turn()
 
@@ -130,34 +141,54 @@ class _SocketQueue:
         self._next_turn = None
         self._closed_count = 0
         self._skipped_turns_count += 1
-        if self._skipped_turns_count >= self._pacing.interval_turns():
+        self._classify()
+        if self._skipped_turns_count >= (LATE_TURNS_COUNT if self.urgent else self._pacing.interval_turns()):
             self._skipped_turns_count = 0
-            self._has_started_handshake = False
-            self._start()
-        self._close_oldest()
-        if self.waiting:
+            self._start_from(self.waiting)
+        elif self.urgent:
+            self._start_from(self.urgent)
+        self._close_oldest(self.waiting)
+        self._close_oldest(self.urgent)
+        if self.waiting or self.urgent:
             self._next_turn = self._pacing.clock.callLater(0, self._turn)
 
-    def _close_oldest(self) -> None:
+    def _classify(self) -> None:
+        """Move the sockets whose ClientHello is marked to `urgent`. A ClientHello can arrive some time after its connection."""
+        for entry in list(islice(self._unclassified, SOCKETS_PER_TURN_COUNT)):
+            del self._unclassified[entry]
+            if not is_whole_hello(hello := peek(entry.connection, HELLO_BYTES)):
+                self._unclassified[entry] = None  # Look again after the others.
+            elif is_urgent_hello(hello):
+                self.waiting.remove(entry)
+                self.urgent.append(entry)
+
+    def _start_from(self, source: deque[_Waiting]) -> None:
+        self._source, self._has_started_handshake = source, False
+        self._start()
+
+    def _close_oldest(self, entries: deque[_Waiting]) -> None:
         """Close the oldest sockets if they are abandoned or expired. In a long overload, `accept` never reaches them."""
-        while self.waiting and self._closed_count < SOCKETS_PER_TURN_COUNT:
-            connection, _, arrived_at = self.waiting[0]
+        while entries and self._closed_count < SOCKETS_PER_TURN_COUNT:
+            connection, _, arrived_at = entries[0]
             if self._pacing.clock.seconds() - arrived_at < LONGEST_WAIT_SECONDS and is_connected(connection):
                 return
-            self.waiting.popleft()
-            self._pacing.record_wait(arrived_at)
+            self._record_removal(entries.popleft())
             self._close(connection)
+
+    def _record_removal(self, entry: _Waiting) -> None:
+        self._unclassified.pop(entry, None)
+        self._pacing.record_wait(entry.arrived_at)
 
     def accept(self) -> tuple[socket.socket, Any]:
         """Return the next connection to start. Raises BlockingIOError if there is none for this event loop iteration."""
         while not self._has_started_handshake and self._closed_count < SOCKETS_PER_TURN_COUNT:
-            if self.waiting:
-                connection, address, arrived_at = self.waiting.pop()
-                self._pacing.record_wait(arrived_at)
+            if self._source:
+                connection, address, _ = entry = self._source.pop()
+                self._record_removal(entry)
             else:
                 connection, address = self._listener.accept()
             if is_connected(connection):
-                self._has_started_handshake = has_unread_data(connection)
+                self._has_started_handshake = bool(peek(connection, 1))
                 return connection, address
             self._close(connection)
         raise BlockingIOError(errno.EWOULDBLOCK, "the other connections must wait")
@@ -171,6 +202,8 @@ class _SocketQueue:
         if self._next_turn is not None:
             self._next_turn.cancel()
             self._next_turn = None
-        while self.waiting:
-            self.waiting.pop().connection.close()
+        self._unclassified.clear()
+        for entries in (self.waiting, self.urgent):
+            while entries:
+                entries.pop().connection.close()
         self._listener.close()

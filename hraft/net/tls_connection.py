@@ -242,9 +242,10 @@ class _FactoryWithoutAlpn:
 class _Creator:
     """Creates OpenSSL connections. It fetches the context for each connection, so that reloaded certificates take effect."""
 
-    def __init__(self, context: Callable[[], SSL.Context], host: str | None) -> None:
+    def __init__(self, context: Callable[[], SSL.Context], host: str | None, protocols: tuple[str, ...]) -> None:
         self._context = context
         self._host = host
+        self._protocols = protocols
 
     def serverConnectionForTLS(self, tlsProtocol: Any) -> SSL.Connection:
         connection = SSL.Connection(self._context(), None)
@@ -256,6 +257,8 @@ class _Creator:
         if self._host is not None and not is_ip(self._host):
             # Server name indication does not allow IP addresses (RFC 6066, Section 3).
             connection.set_tlsext_host_name(self._host.rstrip(".").encode("ascii"))
+        if self._protocols:
+            connection.set_alpn_protos([name.encode("ascii") for name in self._protocols])
         return connection
 
 
@@ -265,6 +268,7 @@ class Secured(TLSMemoryBIOFactory):
     - `context` returns the OpenSSL context.
     - `host` is the name of the server when the factory is used for a client, and None when it is used for a server.
     - `answer_to_plain` is sent to a client that uses plain HTTP instead of TLS.
+    - `protocols` is the ALPN list that a client offers.
     """
 
     noisy = False
@@ -277,8 +281,9 @@ class Secured(TLSMemoryBIOFactory):
         clock: IReactorTime,
         host: str | None = None,
         answer_to_plain: bytes = b"",
+        protocols: tuple[str, ...] = (),
     ) -> None:
-        super().__init__(_Creator(context, host), host is not None, _FactoryWithoutAlpn(factory), clock)
+        super().__init__(_Creator(context, host, protocols), host is not None, _FactoryWithoutAlpn(factory), clock)
         self.clock = clock
         self.host = host
         self.answer_to_plain = answer_to_plain
@@ -337,6 +342,8 @@ class SecuredEndpoint:
         self._context = context
         self._host = host
         self._clock = clock
+        #: The ALPN list to offer.
+        self.protocols: tuple[str, ...] = ()
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[Any]:
         """Connect, and return a Deferred that fires with the protocol after the TLS handshake.
@@ -345,7 +352,8 @@ class SecuredEndpoint:
         """
 
         async def connected() -> Any:
-            connection: Any = await self._endpoint.connect(Secured(protocolFactory, self._context, self._clock, self._host))
+            factory = Secured(protocolFactory, self._context, self._clock, self._host, protocols=self.protocols)
+            connection: Any = await self._endpoint.connect(factory)
             inner = connection.wrappedProtocol
             try:
                 await connection.when_handshake_done()

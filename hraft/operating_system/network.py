@@ -68,13 +68,13 @@ def is_connected(connection: socket.socket) -> bool:
     return True
 
 
-def has_unread_data(connection: socket.socket) -> bool:
-    """Return whether data has arrived, without consuming it. This makes the socket non-blocking."""
+def peek(connection: socket.socket, size_bytes: int) -> bytes:
+    """Return the start of the data that has arrived, if any, without consuming it. This makes the socket non-blocking."""
     try:
         connection.setblocking(False)
-        return bool(connection.recv(1, socket.MSG_PEEK))
+        return connection.recv(size_bytes, socket.MSG_PEEK)
     except OSError:
-        return False
+        return b""
 
 
 class _WindowsListener(socket.socket):

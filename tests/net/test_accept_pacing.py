@@ -2,6 +2,7 @@
 
 import select
 import socket
+import ssl
 from unittest.mock import Mock
 
 import pytest
@@ -17,9 +18,23 @@ from hraft.net.accept_pacing import (
     OVERLOAD_SECONDS,
     AcceptPacing,
 )
+from hraft.net.urgent_connections import URGENT_PROTOCOLS
 from tests.support.requirements import needs_linux
 
 pytestmark = needs_linux
+
+
+def client_hello(protocols):
+    """Return OpenSSL's first message, for a very long host name that contains the marker."""
+    context, sent = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.MemoryBIO()
+    context.set_alpn_protocols(protocols)
+    with pytest.raises(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), sent, server_hostname=".".join(["hraft-renewal"] * 18)).do_handshake()
+    return sent.read()
+
+
+ORDINARY, URGENT = client_hello(["h2", "http/1.1"]), client_hello(URGENT_PROTOCOLS)
+BOTH_KINDS = pytest.mark.parametrize("hello", [ORDINARY, URGENT], ids=["ordinary", "urgent"])
 
 
 class Server(Factory):
@@ -32,6 +47,10 @@ class Server(Factory):
         self.port = tcp.Port(0, self, interface="127.0.0.1", reactor=Mock())
         self.port.startListening()
         self.pacing.apply_to(self.port)
+
+    @property
+    def queued(self):
+        return [*self.port.socket.waiting, *self.port.socket.urgent]
 
     def seconds(self):
         return self.now
@@ -47,6 +66,7 @@ class Server(Factory):
         for _ in range(count):
             self.clients.append(client := socket.create_connection(self.port.socket.getsockname()))
             self.ports.append(client.getsockname()[1])
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             client.sendall(data)
 
     def turn(self, count=1):
@@ -69,10 +89,11 @@ def server():
         server.port.connectionLost(connectionDone)
 
 
-def test_each_iteration_starts_one_handshake_and_the_newest_first(server):
-    server.connect(3)
+@BOTH_KINDS
+def test_each_iteration_starts_one_handshake_and_the_newest_first(server, hello):
+    server.connect(3, hello)
     assert [2] == server.turn()
-    server.connect(1)
+    server.connect(1, hello)
     assert [2, 3] == server.turn()
     assert [2, 3, 1, 0] == server.turn(2)
     assert [] == server.timers
@@ -87,43 +108,78 @@ def test_a_server_that_is_always_behind_starts_fewer_handshakes_but_never_stops(
 def test_handshakes_slow_down_while_a_renewal_is_late_but_never_stop(server):
     server.connect(20)
     server.pacing.renewal_wait_seconds = lambda: LATE_RENEWAL_SECONDS
-    assert 3 == len(server.turn(3 * LATE_TURNS_COUNT))
+    assert [] == server.turn(4 * BEHIND_TURNS_COUNT)
+    assert 3 == len(server.turn(3 * LATE_TURNS_COUNT - 4 * BEHIND_TURNS_COUNT))
     server.pacing.renewal_wait_seconds = lambda: LATE_RENEWAL_SECONDS / 2
     assert 8 == len(server.turn(5))
 
 
-def test_nothing_is_built_for_clients_that_have_left(server):
-    server.connect(20)
+def test_the_connections_of_renewals_overtake_a_surge_that_never_ends(server):
+    server.pacing.renewal_wait_seconds = lambda: LATE_RENEWAL_SECONDS
+    server.connect(3, URGENT)
+    for _ in range(5):
+        server.connect(5, ORDINARY)
+        server.turn()
+    assert [2, 1, 0] == server.started
+
+
+def test_a_client_hello_may_arrive_late_and_in_pieces_and_behind_silent_clients(server, monkeypatch):
+    monkeypatch.setattr("hraft.net.accept_pacing.SOCKETS_PER_TURN_COUNT", 4)
+    server.pacing.renewal_wait_seconds = lambda: LATE_RENEWAL_SECONDS
+    server.connect(12, b"")
+    assert [] == server.turn(5)
+    for piece in (URGENT[:4], URGENT[4:100]):
+        server.clients[9].sendall(piece)
+        assert [] == server.turn(3)
+    server.clients[9].sendall(URGENT[100:])
+    assert [9] == server.turn(3)
+
+
+def test_renewals_cannot_keep_a_health_check_out(server):
+    server.connect(1, ORDINARY)
+    for _ in range(LATE_TURNS_COUNT):
+        server.connect(2, URGENT)
+        server.turn()
+    assert LATE_TURNS_COUNT - 1 == server.started.index(0)
+
+
+@BOTH_KINDS
+def test_nothing_is_built_for_clients_that_have_left(server, hello):
+    server.connect(20, hello)
     for client in server.clients[:9] + server.clients[11:]:
         client.close()
     assert [10] == server.turn()
-    assert 1 == len(server.port.socket.waiting)
+    assert 1 == len(server.queued)
 
 
 def test_clients_that_send_nothing_do_not_delay_a_handshake(server):
     server.connect(1)
     server.connect(20, b"")
     assert 0 in server.turn()
+    assert not server.port.socket._unclassified, "the queue must forget the sockets that it has handed over"
 
 
-def test_the_queue_stays_within_the_connection_limit_and_a_full_server_still_sees_each_client(server):
+@BOTH_KINDS
+def test_the_queue_stays_within_the_connection_limit_and_a_full_server_still_sees_each_client(server, hello):
     server.limit = 5
-    server.connect(20)
-    assert 5 == len(server.turn()) + len(server.port.socket.waiting)
-    assert list(range(20)) == sorted(server.turn(19))
+    server.connect(20, hello)
+    assert 5 == len(server.turn(2)) + len(server.queued)
+    assert list(range(20)) == sorted(server.turn(18))
 
 
-def test_no_client_waits_for_ever(server):
-    server.connect(9)
+@BOTH_KINDS
+def test_no_client_waits_for_ever(server, hello):
+    server.connect(9, hello)
     server.turn()
     server.now = LONGEST_WAIT_SECONDS
     assert [8, 7] == server.turn(9)
 
 
-def test_a_port_that_stops_closes_its_queue(server):
-    server.connect(3)
+@BOTH_KINDS
+def test_a_port_that_stops_closes_its_queue(server, hello):
+    server.connect(3, hello)
     server.turn()
-    sockets = [each.connection for each in server.port.socket.waiting]
+    sockets = [each.connection for each in server.queued]
     server.port.connectionLost(connectionDone)
     assert ([-1, -1], []) == ([each.fileno() for each in sockets], server.timers)
 

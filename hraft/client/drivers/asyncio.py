@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import ssl
 import sys
 import time
 from collections import deque
@@ -94,6 +95,9 @@ _RESTART_SECONDS = 0.1
 _NO_TIMEOUT, _CONNECT_TIMEOUT = (aiohttp.ClientTimeout(total=None, connect=each) for each in (None, CONNECT_TIMEOUT_SECONDS))
 #: Whether the task's current request was cancelled while it was still connecting, and so was never sent.
 _was_connecting: ContextVar[bool] = ContextVar("hraft was connecting")
+#: The SSL context for a new connection, if the task's current request is urgent. This context is not passed to aiohttp with the
+#: request, because aiohttp shares connections only between requests that have the same context.
+_urgent_context: ContextVar[ssl.SSLContext | None] = ContextVar("hraft urgent context", default=None)
 #: The running tasks of application callbacks. The set is global, because these tasks can outlive their client.
 _callbacks: set[asyncio.Task[None]] = set()
 
@@ -167,6 +171,7 @@ class AsyncioDriver:
         timeout_seconds: float,
         scope: CancelToken = ENDLESS,
         patience: Patience | None = None,
+        is_urgent: bool = False,
     ) -> ResponseStream:
         loop = _loop_of_task()
         session = self._sessions[loop][0] if loop in self._sessions else await self._new_session(loop)
@@ -208,6 +213,8 @@ class AsyncioDriver:
                 sender.cancel()
 
         _was_connecting.set(False)
+        if context is not None:
+            _urgent_context.set(self._files.context(is_urgent=True) if is_urgent else None)
         next_look = loop.call_later(timeout_seconds, look, timeout_seconds)
         try:
             async with timeout(None) as timer:
@@ -237,7 +244,7 @@ class AsyncioDriver:
             sender = look = None  # type: ignore[assignment]
             next_look.cancel()
             scope.discard(stop)
-        return await self.send(method, url, headers, body, max(0.001, next_look.when() - loop.time()), scope, patience)
+        return await self.send(method, url, headers, body, max(0.001, next_look.when() - loop.time()), scope, patience, is_urgent)
 
     def close_idle_connections(self, url: str | None = None) -> None:
         for loop, (session, _) in tuple(self._sessions.items()):
@@ -338,9 +345,10 @@ class _Request(aiohttp.ClientRequest):
 
 
 class _Connector(aiohttp.TCPConnector):
-    """A connector with two features that aiohttp lacks.
+    """A connector with three features that aiohttp lacks.
 
-    Its connections read at most `_READ_BYTES` at a time, and its idle connections can be closed on demand.
+    Its connections read at most `_READ_BYTES` at a time, its idle connections can be closed on demand, and it marks the new
+    connections of urgent requests.
     """
 
     def __init__(self, **options: Any) -> None:
@@ -353,6 +361,10 @@ class _Connector(aiohttp.TCPConnector):
                 del self._idle[protocol]
                 if protocol.transport is not None:
                     protocol.transport.abort()  # A graceful `close` would wait for the peer's TLS shutdown.
+
+    def _get_ssl_context(self, req: aiohttp.ClientRequest) -> ssl.SSLContext | None:
+        context = super()._get_ssl_context(req)
+        return None if context is None else _urgent_context.get() or context
 
     async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> aiohttp.connector.Connection:
         """Return a connection for the request, and reuse the newest idle connection if there is one.

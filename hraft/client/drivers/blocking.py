@@ -260,13 +260,14 @@ class BlockingDriver:
         timeout_seconds: float,
         scope: CancelToken = ENDLESS,
         patience: Patience | None = None,
+        is_urgent: bool = False,
     ) -> ResponseStream:
         origin = "/".join(url.split("/", 3)[:3])
         scheme, _, netloc = origin.partition("://")
         pool_key = _pool_key(origin)
         stays_open = OWN_CONNECTION in headers.items()
         idle = None if stays_open else self._idle_connection(pool_key)
-        connection = idle or self._connect(scheme, netloc, timeout_seconds, scope, patience)
+        connection = idle or self._connect(scheme, netloc, timeout_seconds, scope, patience, is_urgent)
         if stays_open:
             connection.response_class = _LongLivedResponse
         stream = _ResponseStream(self, pool_key, connection)
@@ -314,7 +315,7 @@ class BlockingDriver:
         return None
 
     def _connect(
-        self, scheme: str, netloc: str, timeout_seconds: float, scope: CancelToken, patience: Patience | None
+        self, scheme: str, netloc: str, timeout_seconds: float, scope: CancelToken, patience: Patience | None, is_urgent: bool
     ) -> http.client.HTTPConnection:
         seconds = min(CONNECT_TIMEOUT_SECONDS, timeout_seconds)
         connection = (
@@ -330,7 +331,7 @@ class BlockingDriver:
             connection.sock = self._open_socket(connection.host, connection.port, expires_at, scope)
             # A trailing dot is stripped from the host name below, because the names in certificates have none.
             if scheme == "https":
-                context = self._files.context()
+                context = self._files.context(is_urgent)
                 with delaying_forks(NETWORK_SECONDS):
                     connection.sock = context.wrap_socket(
                         connection.sock, server_hostname=connection.host.rstrip("."), do_handshake_on_connect=False
@@ -349,7 +350,7 @@ class BlockingDriver:
             if isinstance(error, TimeoutError):
                 raise NotSent(CONNECT_TIMEOUT, has_timed_out=True) from error
             if self._files.should_retry_with_all_curves(error, context):
-                return self._connect(scheme, netloc, timeout_seconds, scope, patience)
+                return self._connect(scheme, netloc, timeout_seconds, scope, patience, is_urgent)
             raise NotSent(reason_of(error)) from error
         return connection
 

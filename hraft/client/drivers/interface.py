@@ -207,6 +207,7 @@ class Driver(Protocol):
         timeout_seconds: float,
         scope: CancelToken = ENDLESS,
         patience: Patience | None = None,
+        is_urgent: bool = False,
     ) -> ResponseStream:
         """Send an HTTP request once, and return the response when its headers have arrived.
 
@@ -216,6 +217,9 @@ class Driver(Protocol):
 
         `patience` is called at the timeout, and can extend the wait. It applies at least to the two waits that a busy node can
         prolong: the TLS handshake, and the wait for the response.
+
+        `is_urgent` means that a lease renewal depends on the request. If such a request needs a new TLS connection, the driver
+        marks the connection (`hraft.net.urgent_connections`). Afterwards, any request can reuse the connection.
         """
 
     def close_idle_connections(self, url: str | None = None) -> None:

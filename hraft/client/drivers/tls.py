@@ -7,12 +7,14 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from typing import NamedTuple
 
 from hraft.client.drivers.forks import delaying_forks
 from hraft.errors import CertificateUnusable
 from hraft.extras import first_missing
 from hraft.net.pem import PEM_FILE_BYTES, certificates_in, key_in
 from hraft.net.secrets import stamp_of_file
+from hraft.net.urgent_connections import URGENT_PROTOCOLS
 
 #: What error messages call the certificate file, the key file and the CA file.
 LABELS = ("cert", "key", "cacert")
@@ -20,6 +22,17 @@ LABELS = ("cert", "key", "cacert")
 #: X25519, can cost the client three times as much. Python can offer either one curve or all of them. Later OpenSSL versions keep
 #: their defaults, which are fast and include stronger key exchanges.
 _HAS_SLOW_DEFAULT_CURVE = ssl.OPENSSL_VERSION.startswith("OpenSSL 3.0.")
+
+
+class _Contexts(NamedTuple):
+    """Two SSL contexts that differ only in their ALPN list, which `ssl` cannot set for a single connection.
+
+    They are created together, because the program may be unable to read the files later, for example after it has dropped its
+    privileges.
+    """
+
+    ordinary: ssl.SSLContext
+    urgent: ssl.SSLContext
 
 
 class TlsFiles:
@@ -39,7 +52,7 @@ class TlsFiles:
         self.key = key or variables.get("HRAFT_KEY") or None
         if (self.cert is None) != (self.key is None):
             raise CertificateUnusable("cert and key are used together: pass both, or neither")
-        self._loaded: tuple[object, ssl.SSLContext] | None = None
+        self._loaded: tuple[object, _Contexts] | None = None
         self._has_one_curve = _HAS_SLOW_DEFAULT_CURVE
 
     def check(self) -> None:
@@ -47,21 +60,27 @@ class TlsFiles:
         if self.cacert or self.cert:
             self.context()
 
-    def context(self) -> ssl.SSLContext:
-        """Return the SSL context for a new connection. Raises CertificateUnusable.
+    def context(self, is_urgent: bool = False) -> ssl.SSLContext:
+        """Return the SSL context for a new connection. `Driver.send` explains `is_urgent`. Raises CertificateUnusable."""
+        contexts = self._current_contexts()
+        return contexts.urgent if is_urgent else contexts.ordinary
 
-        If the files have changed and cannot be loaded, return the previous context. This can happen during a certificate renewal,
-        because a certificate and its key are seldom replaced at the same moment.
+    def _current_contexts(self) -> _Contexts:
+        """Return the contexts for the files as they are now.
+
+        If the files have changed and cannot be loaded, return the previous contexts. This can happen during a certificate
+        renewal, because a certificate and its key are seldom replaced at the same moment.
         """
         has_one_curve = self._has_one_curve
         stamps = (has_one_curve, *(stamp_of_file(path) for path in (self.cacert, self.cert, self.key) if path is not None))
         if self._loaded is None or self._loaded[0] != stamps:
             try:
                 with delaying_forks():
-                    context = self._load()
+                    contexts = self._load()
                     if has_one_curve:
-                        context.set_ecdh_curve("prime256v1")
-                    self._loaded = stamps, context
+                        for context in contexts:
+                            context.set_ecdh_curve("prime256v1")
+                    self._loaded = stamps, contexts
             except CertificateUnusable:
                 if self._loaded is None:
                     raise
@@ -76,16 +95,17 @@ class TlsFiles:
         if not isinstance(context, ssl.SSLContext) or isinstance(error, ssl.CertificateError):
             return False
         # Some servers reject a curve by closing the connection without a TLS alert. But a busy node also closes connections, so
-        # the curve is not blamed if this context has already completed a handshake.
+        # the curve is not blamed if this context or its twin has already completed a handshake.
         if isinstance(error, ConnectionResetError | ssl.SSLEOFError):
-            if context.session_stats()["connect_good"]:
+            current = self._current_contexts()
+            if any(each.session_stats()["connect_good"] for each in (current if context in current else [context])):
                 return False
         elif not isinstance(error, ssl.SSLError):
             return False
         self._has_one_curve = False
-        return self.context() is not context
+        return context not in self._current_contexts()
 
-    def _load(self, wall_clock: Callable[[], float] = time.time) -> ssl.SSLContext:
+    def _load(self, wall_clock: Callable[[], float] = time.time) -> _Contexts:
         chain: list[str] = []
         authorities = key = ""
         try:
@@ -93,7 +113,7 @@ class TlsFiles:
                 authorities = "".join(certificates_in(_read(self.cacert)))
             if self.cert is not None and self.key is not None:
                 chain, key = certificates_in(_read(self.cert)), key_in(_read(self.key))
-            return _context(authorities, chain, key)
+            return _contexts(authorities, chain, key)
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError.
             unusable = CertificateUnusable(f"cacert {self.cacert}, cert {self.cert}, key {self.key}: {error}")
             if first_missing(("cryptography", "OpenSSL", "service_identity")):  # They are optional in `hraft-client`.
@@ -107,7 +127,7 @@ class TlsFiles:
             found = load(CertificateFiles(self.cert, self.key, self.cacert, LABELS), (), wall_clock())
             ordered = [each.public_bytes(Encoding.PEM).decode() for each in found.chain]
             try:
-                return _context(authorities, ordered, key)
+                return _contexts(authorities, ordered, key)
             except OSError:
                 raise unusable from error
 
@@ -115,6 +135,12 @@ class TlsFiles:
 def _read(path: str) -> bytes:
     with open(path, "rb") as file:
         return file.read(PEM_FILE_BYTES + 1)
+
+
+def _contexts(authorities: str, chain: list[str], key: str) -> _Contexts:
+    contexts = _Contexts(_context(authorities, chain, key), _context(authorities, chain, key))
+    contexts.urgent.set_alpn_protocols(URGENT_PROTOCOLS)
+    return contexts
 
 
 def _context(authorities: str, chain: list[str], key: str) -> ssl.SSLContext:

@@ -60,6 +60,7 @@ from hraft.net.certificates import CertificateFiles
 from hraft.net.sockets import host_endpoint
 from hraft.net.tls import LiveCertificates, explain_error, is_refusal
 from hraft.net.tls_connection import SecuredEndpoint
+from hraft.net.urgent_connections import URGENT_PROTOCOLS
 
 T = TypeVar("T")
 
@@ -79,11 +80,15 @@ class _Pool(web.HTTPConnectionPool):
 
     #: Whether the next request gets a new connection.
     is_bypassed = False
+    #: Whether the next request is urgent (see `Driver.send`).
+    is_urgent = False
 
     def getConnection(self, key: object, endpoint: IStreamClientEndpoint) -> Any:
         key = (key, OWN_CONNECTION) if self.is_bypassed else key
         if idle := self._connections.get(key):
             idle.insert(0, idle.pop())
+        if self.is_urgent and isinstance(endpoint, SecuredEndpoint):
+            endpoint.protocols = URGENT_PROTOCOLS
         return super().getConnection(key, endpoint)
 
 
@@ -244,12 +249,14 @@ class TwistedDriver:
         timeout_seconds: float,
         scope: CancelToken = ENDLESS,
         patience: Patience | None = None,
+        is_urgent: bool = False,
     ) -> ResponseStream:
         runs_here = self._reactor.running and isInIOThread() if hasattr(self._reactor, "running") else True
         if in_asyncio_task() and not runs_here:
             raise RuntimeError("TwistedClient needs a reactor that runs in this thread, which runs asyncio: use AsyncioClient")
         if isinstance(self._pool, _Pool):
             self._pool.is_bypassed = OWN_CONNECTION in headers.items()
+            self._pool.is_urgent = is_urgent
         requested = self._http_client.request(
             method,
             _Url.from_text(url),

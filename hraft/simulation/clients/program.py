@@ -197,19 +197,20 @@ class _Driver(SimulatedDriver):
         timeout_seconds: float,
         scope: CancelToken = ENDLESS,
         patience: Patience | None = None,
+        is_urgent: bool = False,
     ) -> Any:
         """Send a request, and record its outcome in the current task's `Call` and in the coverage points."""
         call = self.calls.get(asyncio.current_task())
         if url.endswith("/v1/batch"):
-            stream = await super().send(method, url, headers, body, timeout_seconds, scope, patience)
+            stream = await super().send(method, url, headers, body, timeout_seconds, scope, patience, is_urgent)
             self._world.marks["a node has refused a batch"] += stream.status == 404
             return stream
         # The client sends health probes and member lookups alongside a call, so they do not count as attempts of the call.
         if call is None or url.endswith(("/livez", "/v1/cluster")):
-            return await super().send(method, url, headers, body, timeout_seconds, scope, patience)
+            return await super().send(method, url, headers, body, timeout_seconds, scope, patience, is_urgent)
         call.requests_count += 1
         try:
-            stream = await super().send(method, url, headers, body, timeout_seconds, scope, patience)
+            stream = await super().send(method, url, headers, body, timeout_seconds, scope, patience, is_urgent)
         except NotSent:
             call.requests_count -= 1
             raise

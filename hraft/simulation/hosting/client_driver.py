@@ -135,6 +135,7 @@ class SimulatedDriver:
         timeout_seconds: float,
         scope: CancelToken = ENDLESS,
         patience: Patience | None = None,
+        is_urgent: bool = False,
     ) -> _Stream:
         _check_running(self.loop)
         address, _, target = url.partition("://")[2].partition("/")

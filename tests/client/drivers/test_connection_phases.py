@@ -103,9 +103,9 @@ class Stall:
     def divert(self, driver, is_chosen):
         """Stall the first request for which `is_chosen(method, url, headers)` is true. No timeout ends that request early."""
 
-        async def send(method, url, headers, body, timeout_seconds, scope, patience=None):
+        async def send(method, url, headers, body, timeout_seconds, scope, patience=None, is_urgent=False):
             if not is_chosen(method, url, headers) or not unused.acquire(blocking=False):
-                return await send_really(method, url, headers, body, timeout_seconds, scope, patience)
+                return await send_really(method, url, headers, body, timeout_seconds, scope, patience, is_urgent)
             stream = await recording(send_really(method, self.url, headers, body, PATIENCE_SECONDS, scope, lambda: 0))
             read_really = stream.read
 

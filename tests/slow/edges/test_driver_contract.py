@@ -18,10 +18,11 @@ import pytest
 import pytest_twisted
 from twisted.internet.defer import maybeDeferred
 
-from hraft import AsyncioClient, BlockingClient, Closed, LockLost, TwistedClient
+from hraft import AsyncioClient, BlockingClient, Closed, LeaseNotFound, LockLost, TwistedClient
 from hraft.client.drivers.blocking import run
 from hraft.client.drivers.interface import OWN_CONNECTION, NotSent, ResponseLost
 from hraft.client.results import Event
+from hraft.net.urgent_connections import HELLO_BYTES, is_urgent_hello
 from tests.support import certificates
 from tests.support.interruptions import TimeLimit, traced
 from tests.support.processes import PATIENCE_SECONDS, wait_until
@@ -206,14 +207,62 @@ async def test_the_newest_idle_connection_is_used_until_those_to_its_node_are_cl
 
 @pytest.mark.parametrize("kind", RUNNERS)
 @pytest_twisted.ensureDeferred
-async def test_a_proxy_can_insist_on_another_curve(kind, monkeypatch):
+async def test_only_a_renewal_marks_its_new_connection_and_all_calls_share_connections(kind, monkeypatch):
+    class NoLeases(BaseHTTPRequestHandler):
+        """Like a proxy, this server does not know the marker."""
+
+        protocol_version = "HTTP/1.1"
+
+        def setup(self):
+            are_marked.append(is_urgent_hello(self.request.recv(HELLO_BYTES, socket.MSG_PEEK)))
+            self.request = context.wrap_socket(self.request, server_side=True)
+            super().setup()
+
+        def finish(self):
+            super().finish()
+            self.request.close()
+
+        def do_POST(self):
+            body = b'{"code": "lease_not_found", "status": 404, "detail": "no such lease"}'
+            headers = b"Content-Type: application/problem+json\r\nContent-Length: %d" % len(body)
+            self.wfile.write(b"HTTP/1.1 404 Not Found\r\n%s\r\n\r\n%s" % (headers, body))
+
+        do_DELETE = do_GET = do_POST
+
+    async def rule(client):
+        async with client:
+            for calls in ((client.renew, client.revoke), (client.revoke, client.renew)):
+                for call in calls:
+                    with pytest.raises(LeaseNotFound):
+                        await call(1)
+                    await client._scope.driver.let_others_run()
+                client._scope.driver.close_idle_connections()
+
+    monkeypatch.setattr("hraft.client.routing.caller.attempt_seconds", lambda *_, **__: PATIENCE_SECONDS)
+    made, context, are_marked = certificates.node("127.0.0.1"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
+    context.load_cert_chain(made.certificate, made.key)
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    with ThreadingHTTPServer(("127.0.0.1", 0), NoLeases) as server:
+        url = f"https://127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            await maybeDeferred(RUNNERS[kind], rule, url, cacert=certificates.ca(), idempotent=False)
+        finally:
+            server.shutdown()
+    assert [True, False] == are_marked
+
+
+@pytest.mark.parametrize("is_urgent", [False, True])
+@pytest.mark.parametrize("kind", RUNNERS)
+@pytest_twisted.ensureDeferred
+async def test_a_proxy_can_insist_on_another_curve(kind, is_urgent, monkeypatch):
     class Empty(BaseHTTPRequestHandler):
         def do_GET(self):
             self.wfile.write(EMPTY_RESPONSE)
 
     async def rule(client):
         async with client:
-            assert (await client._scope.driver.send("GET", url, {}, None, PATIENCE_SECONDS)).status == 200
+            assert (await client._scope.driver.send("GET", url, {}, None, PATIENCE_SECONDS, is_urgent=is_urgent)).status == 200
 
     monkeypatch.setattr("hraft.client.drivers.tls._HAS_SLOW_DEFAULT_CURVE", True)
     made, context = certificates.node("127.0.0.1"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
