@@ -14,7 +14,8 @@ and the node follows these rules:
 6. A queued socket takes the place of a connection, because it needs a file descriptor. If no place is free, new connections wait
    in the kernel, and the node takes them from there by the same rules, but oldest first.
 7. A connection for a lease renewal (`hraft.net.urgent_connections`) overtakes the others, and is exempt from rule 2. While such
-   connections are queued, the others get every `LATE_TURNS_COUNT`th iteration.
+   connections are queued, the others get every `LATE_TURNS_COUNT`th iteration. Connections that wait in the kernel (rule 6)
+   cannot overtake.
 """
 
 from __future__ import annotations

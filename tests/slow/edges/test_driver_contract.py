@@ -232,11 +232,11 @@ async def test_only_a_renewal_marks_its_new_connection_and_all_calls_share_conne
     async def rule(client):
         async with client:
             for calls in ((client.renew, client.revoke), (client.revoke, client.renew)):
+                client._scope.driver.close_idle_connections(url)
                 for call in calls:
                     with pytest.raises(LeaseNotFound):
                         await call(1)
                     await client._scope.driver.let_others_run()
-                client._scope.driver.close_idle_connections()
 
     monkeypatch.setattr("hraft.client.routing.caller.attempt_seconds", lambda *_, **__: PATIENCE_SECONDS)
     made, context, are_marked = certificates.node("127.0.0.1"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
