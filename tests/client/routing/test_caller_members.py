@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import succeed
 
 from hraft.client.credentials import Credentials
+from hraft.client.drivers.interface import NotSent
 from hraft.client.errors import LoginNeeded, Unavailable
 from hraft.client.routing.endpoints import EndpointList
 from tests.client.client_cases import ClientTestCase, client_on
@@ -35,6 +36,24 @@ class MemberTests(ClientTestCase):
         self.cluster.kill(1)
         self.cluster.leader = 2
         self.assertEqual("2", self.done(self.client.get("a"), 1.0).text)
+
+    def test_a_renewal_reaches_a_member_that_only_accepts_urgent_connections(self):
+        """The members are overloaded. A client that renews no lease has to wait."""
+
+        async def send(method, url, headers, body, timeout_seconds, scope, patience=None, is_urgent=False):
+            if not is_urgent:
+                checks.append(url.endswith("/livez"))
+                raise NotSent("no handshake", has_timed_out=True)
+            return await send_really(method, url, headers, body, timeout_seconds, scope, patience)
+
+        lease, driver, checks = self.done(self.client.lease(60)), self.client._scope.driver, []
+        send_really, driver.send = driver.send, send
+        self.fail_over()
+        reading = self.begin(self.client.get("a"))
+        self.cluster.advance(30.0)
+        self.failureResultOf(reading, Unavailable)
+        self.assertIn(True, checks)
+        self.assertEqual(60, self.done(self.client.renew(lease.id), 3.0).ttl_seconds)
 
     def test_a_watch_continues(self):
         """It makes no other call."""

@@ -41,3 +41,15 @@ def test_only_the_probes_of_a_renewal_are_urgent(is_renewal, has_node_responded)
         probes.heard_at[URL] = 0.5
     Wait(probes, URL, 0.0, 1.0, 3.0, Request("POST", "/", is_renewal=is_renewal), True, None).more_seconds()
     assert [is_renewal] == are_urgent
+
+
+@pytest.mark.parametrize(("url", "is_shared"), [(URL, True), ("https://node0:11000", False)])
+def test_a_renewal_does_not_wait_for_the_handshake_of_an_ordinary_probe(url, is_shared):
+    scope = Mock(reason=None, driver=Mock(seconds=lambda: 1.0))
+    probes = Probes(scope, EndpointList(url, scope.driver.seconds), lambda url, seconds: None)
+    ordinary, urgent, *later = (
+        probes.probe(url, 0.0, [], is_fresh=False, lost_until=0.0, is_urgent=is_urgent)
+        for is_urgent in (False, True, True, False)
+    )
+    assert is_shared == (urgent is ordinary)
+    assert [urgent, urgent] == later

@@ -20,7 +20,7 @@ from tests.support.documented_proxies import KINDS, documented_proxy
 from tests.support.etcdctl import command, etcdctl, needs_etcd
 from tests.support.key_shapes import check_keys
 from tests.support.processes import PATIENCE_SECONDS, wait_until
-from tests.support.proxies import needs_nginx, nginx, plain_nginx
+from tests.support.proxies import needs_haproxy, needs_nginx, nginx, plain_nginx
 
 
 @needs_etcd
@@ -97,6 +97,16 @@ def test_without_batches_only_the_keys_that_would_change_are_refused(cluster):
             with pytest.raises(BadKey, match="a batch is refused with status 404"):
                 call("a/./b")
         assert b"100" == client.get("a/b").value
+
+
+@needs_haproxy
+def test_haproxy_forwards_connections_although_all_health_checks_fail(cluster):
+    """In an overload, the checks time out, while the nodes still serve renewals. Here, they fail for lack of a quorum."""
+    with documented_proxy(cluster, "haproxy", nodes_count=2) as proxy:
+        cluster.nodes[1].kill()
+        wait_until(lambda: " 0 active and " in proxy.log(), "haproxy has no healthy node")
+        with urlopen(f"https://{proxy.address}/livez", timeout=PATIENCE_SECONDS, context=cluster.context) as response:
+            assert 200 == response.status
 
 
 @needs_nginx
