@@ -9,7 +9,8 @@ import ast
 import dis
 import re
 import sys
-from asyncio import new_event_loop
+from asyncio import new_event_loop, run
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import cache, partial
 from importlib import import_module
@@ -19,7 +20,7 @@ from socket import socket
 from typing import NamedTuple
 
 import pytest
-from aiohttp import TCPConnector
+from aiohttp import ClientConnectorError, ClientSession, TCPConnector
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 from twisted.internet.endpoints import HostnameEndpoint
@@ -122,8 +123,21 @@ def receive_a_request_and_goaway():
     server.receive_data(client.data_to_send())
 
 
+def connect_with_aiohttp():
+    async def connect(port):
+        async with ClientSession() as session:
+            await session.get(f"https://127.0.0.1:{port}/")
+
+    # The main thread may have the event loop of Twisted's asyncio reactor.
+    with socket() as refusing, ThreadPoolExecutor(1) as thread:
+        refusing.bind(("127.0.0.1", 0))
+        with pytest.raises(ClientConnectorError):
+            thread.submit(run, connect(refusing.getsockname()[1])).result()
+
+
 #: Makes the library call a method that hraft overrides.
 CALLERS = {
+    "_get_ssl_context": connect_with_aiohttp,
     "_tlsShutdownFinished": fail_a_tls_handshake,
     "_receive_headers_frame": receive_a_request_and_goaway,
     "_receive_goaway_frame": receive_a_request_and_goaway,
