@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from twisted.internet.defer import succeed
+from twisted.internet.task import deferLater
 
 from hraft.client.credentials import Credentials
 from hraft.client.drivers.interface import NotSent
-from hraft.client.errors import LoginNeeded, Unavailable
+from hraft.client.errors import ClientError, LoginNeeded, Unavailable
 from hraft.client.routing.endpoints import EndpointList
 from tests.client.client_cases import ClientTestCase, client_on
 from tests.support.fake_cluster import Response
@@ -54,6 +55,73 @@ class MemberTests(ClientTestCase):
         self.failureResultOf(reading, Unavailable)
         self.assertIn(True, checks)
         self.assertEqual(60, self.done(self.client.renew(lease.id), 3.0).ttl_seconds)
+
+    def record_urgent_paths(self):
+        def send(method, url, headers, body, timeout_seconds, scope, patience=None, is_urgent=False):
+            if is_urgent:
+                paths.add(url.rpartition("/")[2])
+            return send_really(method, url, headers, body, timeout_seconds, scope, patience)
+
+        driver, paths = self.client._scope.driver, set()
+        send_really, driver.send = driver.send, send
+        return paths
+
+    def slow_down(self, seconds):
+        """Delay all responses. Return a list of the paths of abandoned requests, each of which costs a connection."""
+
+        def request(method, uri, *rest, **options):
+            def note(failure):
+                abandoned.append(uri.decode().rpartition("/")[2])
+                return failure
+
+            return deferLater(self.cluster.clock, seconds, respond, method, uri, *rest, **options).addErrback(note)
+
+        abandoned, respond, self.cluster.request = [], self.cluster.request, request
+        return abandoned
+
+    def test_slow_nodes_get_no_urgent_checks_or_probes(self):
+        """Their handshakes would compete with the renewals of all clients."""
+        lease, urgent_paths = self.done(self.client.lease(60)), self.record_urgent_paths()
+        abandoned = self.slow_down(12.0)
+        self.fails(ClientError, self.client.renew(lease.id), 30.0)
+        self.assertEqual({"keepalive", "livez", "quorum"}, set(abandoned))
+        self.assertEqual({"keepalive"}, urgent_paths)
+
+    def test_checks_are_not_urgent_after_the_renewals_have_ended(self):
+        lease = self.done(self.client.lease(60))
+        self.cluster.down.update(self.nodes)
+        self.fails(Unavailable, self.client.renew(lease.id), 30.0)
+        urgent_paths = self.record_urgent_paths()
+        self.fails(Unavailable, self.client.get("a"), 30.0)
+        self.assertEqual(set(), urgent_paths)
+
+    def test_a_client_that_starts_on_a_slow_node_can_fail_over(self):
+        self.slow_down(2.0)
+        self.done(self.client.get("a"), 5.0)
+        del self.cluster.request
+        self.fail_over()
+        self.done(self.client.get("a"), 1.0)
+
+    def test_reading_the_list_costs_a_lease_no_connection(self):
+        """The list is read again when the overload has ended."""
+        for seconds in (1.5, 3.0, 4.0):
+            client = client_on(self.cluster, self.nodes[0])
+            lease = self.done(client.lease(15)).start_keepalive()
+            abandoned = self.slow_down(seconds)
+            self.cluster.advance(200.0)
+            self.assertNotIn("cluster", abandoned)
+            self.assertTrue(lease.is_held)
+            del self.cluster.request
+            self.cluster.received.clear()
+            self.cluster.advance(120.0)
+            self.assertNotEqual([], self.requests("GET", "/v1/cluster"))
+            self.done(client.close())
+
+    def test_a_list_that_never_arrives_delays_a_slow_call_by_five_seconds_at_most(self):
+        self.slow_down(4.0)
+        self.client._caller.response_times.add(9.0)
+        self.cluster.faults.extend([self.cluster.passed, self.cluster.hang])
+        self.done(self.client.get("a"), 9.0)
 
     def test_a_watch_continues(self):
         """It makes no other call."""
