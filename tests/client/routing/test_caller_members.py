@@ -95,6 +95,25 @@ class MemberTests(ClientTestCase):
         self.fails(Unavailable, self.client.get("a"), 30.0)
         self.assertEqual(set(), urgent_paths)
 
+    def test_a_failing_watch_does_not_cost_the_connection_to_a_slow_member(self):
+        """The member has replaced the endpoint. A check of that member would time out on the connection of the other calls."""
+
+        def only_watches(received):
+            return self.cluster.hang(received) if received.path == "/v1/watch" else None
+
+        self.done(self.client.lease(15)).start_keepalive()
+        self.client._caller.endpoints.members_reported([self.nodes[1]], self.nodes[0])
+        self.fail_over()
+        self.cluster.advance(10.0)
+        abandoned, watch = self.slow_down(1.5), self.client.watch("a")
+        self.cluster.faults.extend([only_watches] * 100)
+        change = self.begin(watch.__anext__())
+        self.cluster.advance(25.0)
+        self.assertTrue(any(path.startswith("watch") for path in abandoned))
+        self.assertNotIn("livez", abandoned)
+        watch.close()
+        self.failureResultOf(change)
+
     def test_a_client_that_starts_on_a_slow_node_can_fail_over(self):
         self.slow_down(2.0)
         self.done(self.client.get("a"), 5.0)
