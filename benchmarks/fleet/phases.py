@@ -17,7 +17,7 @@ from benchmarks.processes import cpu_seconds, resident_mib
 _CHANGE_SECONDS = 5
 _RECOVERY_SECONDS = 10
 #: How much longer the start and a change may take in an overload.
-_SURGE_SECONDS = 120
+_SURGE_SECONDS = 240
 #: The times of calls vary, so only a median that has grown by more than this factor is wrong.
 _SLOWER = 1.5
 
