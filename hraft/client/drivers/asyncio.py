@@ -175,7 +175,7 @@ class AsyncioDriver:
     ) -> ResponseStream:
         loop = _loop_of_task()
         session = self._sessions[loop][0] if loop in self._sessions else await self._new_session(loop)
-        context = self._files.context() if url.startswith("https:") else None
+        contexts = self._files.contexts() if url.startswith("https:") else None
         if body == b"":  # aiohttp would start a task to write it.
             body, headers = None, {**headers, "Content-Length": "0"}
         request = session.request(
@@ -184,7 +184,7 @@ class AsyncioDriver:
             headers=headers,
             data=body,
             allow_redirects=False,
-            ssl=context or True,
+            ssl=contexts.ordinary if contexts else True,
             timeout=_NO_TIMEOUT if patience else _CONNECT_TIMEOUT,
         )
         sender, is_stopped, waited_seconds = asyncio.current_task(loop), False, 0.0
@@ -213,8 +213,8 @@ class AsyncioDriver:
                 sender.cancel()
 
         _was_connecting.set(False)
-        if context is not None:
-            _urgent_context.set(self._files.context(is_urgent=True) if is_urgent else None)
+        if contexts is not None:
+            _urgent_context.set(contexts.urgent if is_urgent else None)
         next_look = loop.call_later(timeout_seconds, look, timeout_seconds)
         try:
             async with timeout(None) as timer:
@@ -233,7 +233,7 @@ class AsyncioDriver:
         except asyncio.TimeoutError as error:
             raise _stopped(waited_seconds if is_stopped else timeout_seconds) from error
         except aiohttp.ClientConnectorError as error:
-            if not self._files.should_retry_with_all_curves(error.__cause__, context):
+            if not self._files.should_retry_with_all_curves(error.__cause__, contexts):
                 raise NotSent(reason_of(error.__cause__ or error)) from error
         except aiohttp.ClientResponseError as error:
             raise ResponseLost(NOT_HTTP) from error

@@ -319,19 +319,20 @@ class BlockingDriver:
     ) -> http.client.HTTPConnection:
         seconds = min(CONNECT_TIMEOUT_SECONDS, timeout_seconds)
         connection = (
-            http.client.HTTPSConnection(netloc, timeout=seconds, context=self._files.context())
+            http.client.HTTPSConnection(netloc, timeout=seconds, context=self._files.contexts().ordinary)
             if scheme == "https"
             else http.client.HTTPConnection(netloc, timeout=seconds)
         )
         connection.response_class = _Response
         # Without this, http.client would silently reconnect after another thread has closed the connection.
         connection.auto_open = 0
-        expires_at, context = self.seconds() + seconds, None
+        expires_at, contexts = self.seconds() + seconds, None
         try:
             connection.sock = self._open_socket(connection.host, connection.port, expires_at, scope)
             # A trailing dot is stripped from the host name below, because the names in certificates have none.
             if scheme == "https":
-                context = self._files.context(is_urgent)
+                contexts = self._files.contexts()
+                context = contexts.urgent if is_urgent else contexts.ordinary
                 with delaying_forks(NETWORK_SECONDS):
                     connection.sock = context.wrap_socket(
                         connection.sock, server_hostname=connection.host.rstrip("."), do_handshake_on_connect=False
@@ -349,7 +350,7 @@ class BlockingDriver:
                 raise
             if isinstance(error, TimeoutError):
                 raise NotSent(CONNECT_TIMEOUT, has_timed_out=True) from error
-            if self._files.should_retry_with_all_curves(error, context):
+            if self._files.should_retry_with_all_curves(error, contexts):
                 return self._connect(scheme, netloc, timeout_seconds, scope, patience, is_urgent)
             raise NotSent(reason_of(error)) from error
         return connection

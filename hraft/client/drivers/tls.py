@@ -24,11 +24,11 @@ LABELS = ("cert", "key", "cacert")
 _HAS_SLOW_DEFAULT_CURVE = ssl.OPENSSL_VERSION.startswith("OpenSSL 3.0.")
 
 
-class _Contexts(NamedTuple):
+class SslContexts(NamedTuple):
     """Two SSL contexts that differ only in their ALPN list, which `ssl` cannot set for a single connection.
 
     They are created together, because the program may be unable to read the files later, for example after it has dropped its
-    privileges.
+    privileges. `Driver.send` explains which connections are urgent.
     """
 
     ordinary: ssl.SSLContext
@@ -52,21 +52,16 @@ class TlsFiles:
         self.key = key or variables.get("HRAFT_KEY") or None
         if (self.cert is None) != (self.key is None):
             raise CertificateUnusable("cert and key are used together: pass both, or neither")
-        self._loaded: tuple[object, _Contexts] | None = None
+        self._loaded: tuple[object, SslContexts] | None = None
         self._has_one_curve = _HAS_SLOW_DEFAULT_CURVE
 
     def check(self) -> None:
         """Load the files, if there are any. Raises CertificateUnusable."""
         if self.cacert or self.cert:
-            self.context()
+            self.contexts()
 
-    def context(self, is_urgent: bool = False) -> ssl.SSLContext:
-        """Return the SSL context for a new connection. `Driver.send` explains `is_urgent`. Raises CertificateUnusable."""
-        contexts = self._current_contexts()
-        return contexts.urgent if is_urgent else contexts.ordinary
-
-    def _current_contexts(self) -> _Contexts:
-        """Return the contexts for the files as they are now.
+    def contexts(self) -> SslContexts:
+        """Return the SSL contexts for a new connection. Raises CertificateUnusable.
 
         If the files have changed and cannot be loaded, return the previous contexts. This can happen during a certificate
         renewal, because a certificate and its key are seldom replaced at the same moment.
@@ -86,26 +81,25 @@ class TlsFiles:
                     raise
         return self._loaded[1]
 
-    def should_retry_with_all_curves(self, error: BaseException | None, context: object) -> bool:
+    def should_retry_with_all_curves(self, error: BaseException | None, contexts: SslContexts | None) -> bool:
         """Return whether to retry a TLS handshake that failed with `error`, this time offering all elliptic curves.
 
-        `context` is the SSL context of the failed handshake. It may have offered only P-256, and a proxy may need another curve.
+        The handshake has used one of `contexts`. These may offer only P-256, and a proxy may need another curve.
         If the error could have that cause, all future contexts offer every curve.
         """
-        if not isinstance(context, ssl.SSLContext) or isinstance(error, ssl.CertificateError):
+        if contexts is None or isinstance(error, ssl.CertificateError):
             return False
         # Some servers reject a curve by closing the connection without a TLS alert. But a busy node also closes connections, so
-        # the curve is not blamed if this context or its twin has already completed a handshake.
+        # the curve is not blamed if either context has already completed a handshake.
         if isinstance(error, ConnectionResetError | ssl.SSLEOFError):
-            current = self._current_contexts()
-            if any(each.session_stats()["connect_good"] for each in (current if context in current else [context])):
+            if any(context.session_stats()["connect_good"] for context in contexts):
                 return False
         elif not isinstance(error, ssl.SSLError):
             return False
         self._has_one_curve = False
-        return context not in self._current_contexts()
+        return contexts is not self.contexts()
 
-    def _load(self, wall_clock: Callable[[], float] = time.time) -> _Contexts:
+    def _load(self, wall_clock: Callable[[], float] = time.time) -> SslContexts:
         chain: list[str] = []
         authorities = key = ""
         try:
@@ -137,8 +131,8 @@ def _read(path: str) -> bytes:
         return file.read(PEM_FILE_BYTES + 1)
 
 
-def _contexts(authorities: str, chain: list[str], key: str) -> _Contexts:
-    contexts = _Contexts(_context(authorities, chain, key), _context(authorities, chain, key))
+def _contexts(authorities: str, chain: list[str], key: str) -> SslContexts:
+    contexts = SslContexts(_context(authorities, chain, key), _context(authorities, chain, key))
     contexts.urgent.set_alpn_protocols(URGENT_PROTOCOLS)
     return contexts
 

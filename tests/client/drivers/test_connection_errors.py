@@ -143,7 +143,7 @@ def test_files_as_people_save_them(tmp_path: Path) -> None:
     first, second, own = (Path(made.certificate).read_text() for made in (authority, other, client))
     (tmp_path / "both").write_bytes(f"{first.rstrip()}{indent(second, '  ')}".encode("utf-16"))
     (tmp_path / "chain").write_bytes(f"{first}{own}".replace("\n", "\r\n").encode("utf-8-sig"))
-    context = TlsFiles(str(tmp_path / "both"), str(tmp_path / "chain"), client.key).context()
+    context = TlsFiles(str(tmp_path / "both"), str(tmp_path / "chain"), client.key).contexts().ordinary
     assert 2 == context.cert_store_stats()["x509_ca"]
     guarded = with_tls(sign_node(str(tmp_path), "node", ["localhost"]), authority.certificate)
     with listening(guarded) as port, socket.create_connection(("127.0.0.1", port)) as plain:
@@ -159,14 +159,14 @@ def test_renewed_files(tmp_path: Path) -> None:
     authority = make_authority(folder).certificate
     first, second = sign_client(folder, "first"), sign_client(folder, "second")
     files = TlsFiles(authority, first.certificate, first.key)
-    old = files.context()
-    assert old is files.context()
+    old = files.contexts()
+    assert old is files.contexts()
     os.replace(second.certificate, first.certificate)
-    assert old is files.context()
+    assert old is files.contexts()
     os.remove(first.key)
-    assert old is files.context()
+    assert old is files.contexts()
     os.replace(second.key, first.key)
-    assert old is not files.context()
+    assert old is not files.contexts()
 
 
 def test_a_node_that_was_restarted() -> None:
