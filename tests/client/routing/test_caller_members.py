@@ -87,11 +87,14 @@ class MemberTests(ClientTestCase):
         self.assertEqual({"keepalive", "livez", "quorum"}, set(abandoned))
         self.assertEqual({"keepalive"}, urgent_paths)
 
-    def test_checks_are_not_urgent_after_the_renewals_have_ended(self):
+    def test_the_checks_of_other_calls_are_urgent_only_shortly_after_a_refused_renewal(self):
         lease = self.done(self.client.lease(60))
         self.cluster.down.update(self.nodes)
-        self.fails(Unavailable, self.client.renew(lease.id), 30.0)
+        self.fails(Unavailable, self.client.renew(lease.id), 5.0)
         urgent_paths = self.record_urgent_paths()
+        self.fails(Unavailable, self.client.get("a"), 30.0)
+        self.assertEqual({"livez"}, urgent_paths)
+        urgent_paths.clear()
         self.fails(Unavailable, self.client.get("a"), 30.0)
         self.assertEqual(set(), urgent_paths)
 
@@ -163,9 +166,10 @@ class MemberTests(ClientTestCase):
         self.assertIsNone(self.successResultOf(reading))
 
     def test_the_list_is_read_once_a_minute(self):
-        """Its cost does not grow with the number of calls."""
+        """Its cost does not grow with the number of calls. A short deadline does not postpone the read."""
+        client = client_on(self.cluster, self.nodes[0], deadline_seconds=0.5)
         for _ in range(300):
-            self.done(self.client.get("a"), 0.5)
+            self.done(client.get("a"), 0.5)
         self.assertEqual(3, len(self.requests("GET", "/v1/cluster")))
 
     def test_the_list_is_not_read_with_several_endpoints_or_a_wrong_login(self):

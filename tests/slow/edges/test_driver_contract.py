@@ -18,12 +18,12 @@ import pytest
 import pytest_twisted
 from twisted.internet.defer import maybeDeferred
 
-from hraft import AsyncioClient, BlockingClient, Closed, LeaseNotFound, LockLost, TwistedClient
-from hraft.client.drivers.blocking import run
+from hraft import AsyncioClient, BlockingClient, Closed, LeaseNotFound, LockLost
 from hraft.client.drivers.interface import OWN_CONNECTION, NotSent, ResponseLost
 from hraft.client.results import Event
 from hraft.net.urgent_connections import HELLO_BYTES, is_urgent_hello
 from tests.support import certificates
+from tests.support.client_runners import RUNNERS, in_asyncio
 from tests.support.interruptions import TimeLimit, traced
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.requirements import needs_posix
@@ -85,16 +85,6 @@ async def closing_in_on_change(client):
     await closing_in_a_callback(client, change)
 
 
-def in_asyncio(work):
-    with ThreadPoolExecutor(1) as thread:  # This one may have the event loop of Twisted's asyncio reactor.
-        thread.submit(asyncio.run, work).result()
-
-
-RUNNERS = {
-    "asyncio": lambda rule, *given, **options: in_asyncio(rule(AsyncioClient(*given, **options))),
-    "blocking": lambda rule, *given, **options: run(rule(BlockingClient(*given, **options)._wrapped)),
-    "twisted": lambda rule, *given, **options: rule(TwistedClient(*given, **options)),
-}
 RULES = pytest.mark.parametrize("rule", [waking_only_schedules, closing_in_on_lost, closing_in_on_change])
 
 
