@@ -124,6 +124,24 @@ class MemberTests(ClientTestCase):
         self.fail_over()
         self.done(self.client.get("a"), 1.0)
 
+    def test_a_client_without_a_list_keeps_asking_a_slow_node(self):
+        """The list of an earlier cluster does not count."""
+        self.done(self.client.get("a"))
+        self.cluster.clusters = dict.fromkeys(self.nodes, OTHER)
+        self.slow_down(2.0)
+        self.cluster.faults.extend([self.cluster.passed, self.cluster.hang])
+        self.done(self.client.get("a"), 90.0)
+        self.done(self.client.get("a"), 10.0)
+        del self.cluster.request
+        self.fail_over()
+        self.done(self.client.get("a"), 1.0)
+
+    def test_checks_are_urgent_if_the_endpoint_has_no_leader_for_a_renewal(self):
+        lease, urgent_paths = self.done(self.client.lease(60)), self.record_urgent_paths()
+        self.cluster.faults.append(self.cluster.say(503, "no_leader"))
+        self.done(self.client.renew(lease.id), 1.0)
+        self.assertIn("livez", urgent_paths)
+
     def test_reading_the_list_costs_a_lease_no_connection(self):
         """The list is read again when the overload has ended."""
         for seconds in (1.5, 3.0, 4.0):
@@ -135,7 +153,7 @@ class MemberTests(ClientTestCase):
             self.assertTrue(lease.is_held)
             del self.cluster.request
             self.cluster.received.clear()
-            self.cluster.advance(120.0)
+            self.cluster.advance(10.0)
             self.assertNotEqual([], self.requests("GET", "/v1/cluster"))
             self.done(client.close())
 

@@ -17,10 +17,10 @@ pytestmark = needs_linux
 #: Runs `twist`. While the file in the first argument exists, an ordinary connection never gets its turn.
 BUSY_TWIST = """
 import math, os, runpy, sys
-from hraft.net import accept_pacing
+from unittest.mock import patch
 path = sys.argv.pop(1)
-accept_pacing.LATE_TURNS_COUNT = math.inf
-accept_pacing.AcceptPacing.interval_turns = lambda _: math.inf if os.path.exists(path) else 1
+patch("hraft.net.accept_pacing.LATE_TURNS_COUNT", math.inf).start()
+patch("hraft.net.accept_pacing.AcceptPacing.interval_turns", lambda _: math.inf if os.path.exists(path) else 1).start()
 runpy.run_module("twisted", run_name="__main__")
 """
 
