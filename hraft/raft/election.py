@@ -50,6 +50,7 @@ def leader_disconnected(state: RaftState) -> None:
         return
     turn = sum(voter < state.node_id for voter in state.configuration.voters if voter != state.leader_id)
     settings = state.settings
+    state.is_timeout_ordered = True
     state.randomized_election_timeout_ticks = min(
         settings.election_timeout_ticks + 1 + turn * (settings.heartbeat_interval_ticks // 2 + 1),
         2 * settings.election_timeout_ticks,
@@ -83,13 +84,14 @@ def campaign(state: RaftState) -> None:
 
     If this node may not campaign, or should leave the election to other voters, it becomes a follower instead.
     """
+    is_ordered = state.is_timeout_ordered
     state.reset_election_timer()
     state.leader_id = None
     if not may_campaign(state) or _should_defer_election(state):
         state.role, state.campaign = Role.FOLLOWER, None
         return
     state.role = Role.PRE_CANDIDATE
-    state.campaign = Campaign(term=state.term + 1, votes={state.node_id: True})
+    state.campaign = Campaign(term=state.term + 1, votes={state.node_id: True}, is_ordered=is_ordered)
     _request_votes(state, state.campaign)
     _count_votes(state, state.campaign)
 
@@ -164,12 +166,25 @@ def _is_up_to_date(state: RaftState, candidate_last: EntryId) -> bool:
     return state.log.last.index > 0 and candidate_last >= state.log.last
 
 
+def _wins_tie(state: RaftState, candidate: str, request: PreVote) -> bool:
+    """Return whether this node campaigns for the same term with the same log as `candidate`, and comes first by its id.
+
+    On overloaded nodes, a message takes longer than the pause that `leader_disconnected` leaves between the campaigns. If two
+    nodes granted each other's pre-vote, they would split the vote. The rule holds for only one campaign, so that a node that
+    cannot reach a majority does not block the others.
+    """
+    if state.campaign is None or not state.campaign.is_ordered or request.term != state.campaign.term:
+        return False
+    return EntryId(request.last_log_term, request.last_log_index) == last_persisted_id(state) and state.node_id < candidate
+
+
 def on_pre_vote(state: RaftState, candidate: str, request: PreVote) -> None:
     """Answer whether this node would vote for the candidate, without changing its own term or vote."""
     is_granted = (
         request.term > state.term
         and not state.has_leader_contact
         and _is_up_to_date(state, EntryId(request.last_log_term, request.last_log_index))
+        and not _wins_tie(state, candidate, request)
     )
     explain_vote(state, candidate, request, is_granted)
     # A granted pre-vote carries the requested term, not this node's term. The candidate can then count the pre-vote even if this

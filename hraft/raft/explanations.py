@@ -6,7 +6,7 @@ The Raft algorithm does not depend on them.
 from __future__ import annotations
 
 from hraft.raft.state import RaftState
-from hraft.raft.types import Entry, PreVote, RequestVote
+from hraft.raft.types import Entry, EntryId, PreVote, RequestVote
 
 
 def explain_vote(state: RaftState, candidate: str, request: PreVote | RequestVote, is_granted: bool = False) -> None:
@@ -28,6 +28,8 @@ def _reason_for_refusal(state: RaftState, candidate: str, request: PreVote | Req
         return f"this node has voted for {state.hard_state.voted_for}"
     if not state.log.last_index:
         return "this node has an empty log"
+    if EntryId(request.last_log_term, request.last_log_index) == state.log.last:
+        return "this node campaigns with the same log, and has the lower id"
     return (
         f"the log of {candidate} is less up to date: it ends with entry {request.last_log_index} of term {request.last_log_term}"
     )

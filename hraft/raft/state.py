@@ -71,12 +71,14 @@ class Outbox:
 class Campaign(msgspec.Struct):
     """The state of a pre-vote or an election that this node has started.
 
-    `term` is the term in which the node wants to lead. `votes` holds the votes counted so far, by voter id.
+    `term` is the term in which the node wants to lead. `votes` holds the votes counted so far, by voter id. `is_ordered` marks
+    the first pre-vote after the connection to the leader has closed, in which the voters campaign in the order of their ids.
     """
 
     term: int
     votes: dict[str, bool] = msgspec.field(default_factory=dict)
     is_transfer: bool = False
+    is_ordered: bool = False
 
 
 class Transfer(msgspec.Struct):
@@ -148,6 +150,8 @@ class RaftState:
         self.ticks_since_leader = 0 if self.log.last_index else settings.election_timeout_ticks
         self.election_ticks = 0
         self.randomized_election_timeout_ticks = 0
+        #: Whether `election.leader_disconnected` has replaced the random timeout.
+        self.is_timeout_ordered = False
         # State of candidates and of leaders.
         self.campaign: Campaign | None = None
         self.leadership: Leadership | None = None
@@ -213,6 +217,7 @@ class RaftState:
         timeout = self.settings.election_timeout_ticks
         self.election_ticks = 0
         self.randomized_election_timeout_ticks = self.choose(timeout + 1, 2 * timeout)
+        self.is_timeout_ordered = False
 
     def send_after_persist(self, to: str, message: Message) -> None:
         """Send a message once the current term, vote and log are persisted."""

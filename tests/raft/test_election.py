@@ -596,3 +596,45 @@ class LeaderContactTests(TestCase):
         solo.tick(T)
         self.assertEqual(Role.FOLLOWER, solo.node.role)
         self.assertEqual([("n2", RequestVoteResponse(9, True))], solo.hear("n2", LATE))
+
+
+def without_leader(*names, writes_count=0):
+    """Return a cluster whose leader n1 has crashed. Only the last node has received the leader's last writes."""
+    cluster = Cluster(voters("n1", *names))
+    cluster.elect("n1")
+    cluster.write("n1")
+    for _ in range(writes_count):
+        cluster.propose("n1")
+        cluster.pump(*names[:-1])
+    cluster.crash("n1")
+    for name in names:
+        cluster[name].leader_disconnected()
+    return cluster
+
+
+@pytest.mark.parametrize(("writes_count", "winner"), [(0, "n2"), (1, "n3")])
+def test_crossing_pre_votes_do_not_split_the_vote_after_a_crash_of_the_leader(writes_count, winner):
+    """On overloaded nodes, a message takes longer than the pause between the campaigns."""
+    cluster = without_leader("n2", "n3", writes_count=writes_count)
+    term, decisions = cluster["n2"].current_term, []
+    cluster.on_decision = lambda _, decision: decisions.append(decision)
+    for name in ("n2", "n3"):
+        while cluster[name].role is Role.FOLLOWER:
+            cluster.tick(name)
+    cluster.pump()
+    assert (winner, term + 1) == (cluster.leader(), cluster[winner].current_term)
+    assert (winner == "n2") == any("has the lower id" in decision for decision in decisions)
+
+
+def test_a_voter_that_cannot_win_delays_the_others_for_only_one_campaign():
+    """n2 and n4 only reach n3, which needs both of their votes."""
+    cluster = without_leader("n2", "n3", "n4")
+    for _ in range(4 * cluster["n2"].state.settings.election_timeout_ticks):
+        for name in ("n2", "n3", "n4"):
+            cluster.tick(name)
+        cluster.save_all()
+        sent, cluster.wire = cluster.wire, []
+        for envelope in sent:
+            if "n3" in (envelope.sender, envelope.to):
+                cluster.deliver(envelope)
+    assert "n3" == cluster.leader()
