@@ -38,18 +38,24 @@ def tick(state: RaftState) -> None:
         _request_votes(state, state.campaign)
 
 
-def leader_disconnected(state: RaftState) -> None:
+def leader_disconnected(state: RaftState, has_timeout_passed: bool) -> None:
     """Shorten the election timeout, because there is no connection to the leader and the leader has probably crashed.
 
     The random timeout is replaced by one that depends on the node's position among the sorted voter ids. The voters then time out
     one after another, so the first one usually wins without a split vote.
 
-    No node grants a vote earlier than usual (Section 4.2.3). So a leader that is still alive keeps its leadership and its lease.
+    An overloaded node skips ticks, so that it reads waiting heartbeats before it times out. No heartbeat can be waiting on a
+    closed connection. So if the election timeout has passed by the clock (`has_timeout_passed`), the timers catch up.
+
+    No node grants a vote before the election timeout has passed (Section 4.2.3). So a leader that is still alive keeps its lease.
     """
     if state.campaign is not None or state.node_id not in state.configuration.voters:
         return
     turn = sum(voter < state.node_id for voter in state.configuration.voters if voter != state.leader_id)
     settings = state.settings
+    if has_timeout_passed:
+        state.ticks_since_leader = max(state.ticks_since_leader, settings.election_timeout_ticks)
+        state.election_ticks = max(state.election_ticks, settings.election_timeout_ticks)
     state.is_timeout_ordered = True
     state.randomized_election_timeout_ticks = min(
         settings.election_timeout_ticks + 1 + turn * (settings.heartbeat_interval_ticks // 2 + 1),

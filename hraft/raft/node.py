@@ -231,10 +231,13 @@ class RaftNode:
         elif sender in state.leadership.progress:
             state.leadership.progress[sender].ticks_since_contact = 0
 
-    def leader_disconnected(self) -> None:
-        """Record that this follower has no connection to the leader, so that an election can start sooner."""
+    def leader_disconnected(self, has_timeout_passed: bool = False) -> None:
+        """Record that this follower has no connection to the leader, so that an election can start sooner.
+
+        `has_timeout_passed` means that, by the clock, a whole election timeout has passed since the leader's last message.
+        """
         if self.state.role is Role.FOLLOWER:
-            election.leader_disconnected(self.state)
+            election.leader_disconnected(self.state, has_timeout_passed)
 
     def check_read_index(self, read_index: int, commit_index: int) -> None:
         """Check on a follower that the read index from the leader is not lower than the follower's own commit index.
