@@ -69,11 +69,11 @@ class ResponseTimes:
 
     def __init__(self) -> None:
         self.mean_seconds: float | None = None
-        self.last_seconds = self._variation_seconds = 0.0
+        self._variation_seconds = 0.0
 
     def add(self, seconds: float) -> None:
         """Note the time of one response."""
-        self.last_seconds, mean_seconds = seconds, self.mean_seconds
+        mean_seconds = self.mean_seconds
         if mean_seconds is None:
             self.mean_seconds, self._variation_seconds = seconds, seconds / 2
         else:

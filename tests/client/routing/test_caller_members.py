@@ -126,6 +126,7 @@ class MemberTests(ClientTestCase):
 
     def test_a_client_without_a_list_keeps_asking_a_slow_node(self):
         """The list of an earlier cluster does not count."""
+        self.client = client_on(self.cluster, self.nodes[0], deadline_seconds=7.0)
         self.done(self.client.get("a"))
         self.cluster.clusters = dict.fromkeys(self.nodes, OTHER)
         self.slow_down(2.0)
@@ -138,9 +139,18 @@ class MemberTests(ClientTestCase):
 
     def test_checks_are_urgent_if_the_endpoint_has_no_leader_for_a_renewal(self):
         lease, urgent_paths = self.done(self.client.lease(60)), self.record_urgent_paths()
-        self.cluster.faults.append(self.cluster.say(503, "no_leader"))
-        self.done(self.client.renew(lease.id), 1.0)
-        self.assertIn("livez", urgent_paths)
+        for code in ("overloaded", "no_leader"):
+            self.client._caller.endpoints.prefer(self.nodes[0])
+            self.cluster.faults.append(self.cluster.say(503, code))
+            self.done(self.client.renew(lease.id), 2.0)
+            self.assertEqual(code == "no_leader", "livez" in urgent_paths)
+
+    def test_a_client_with_rare_calls_refreshes_its_list_after_an_overload(self):
+        self.slow_down(4.0)
+        self.done(self.client.get("a"), 90.0)
+        del self.cluster.request
+        self.done(self.client.get("a"))
+        self.assertEqual(2, len(self.requests("GET", "/v1/cluster")))
 
     def test_reading_the_list_costs_a_lease_no_connection(self):
         """The list is read again when the overload has ended."""
@@ -153,7 +163,7 @@ class MemberTests(ClientTestCase):
             self.assertTrue(lease.is_held)
             del self.cluster.request
             self.cluster.received.clear()
-            self.cluster.advance(10.0)
+            self.done(client.get("a"), 60.0)
             self.assertNotEqual([], self.requests("GET", "/v1/cluster"))
             self.done(client.close())
 
@@ -186,6 +196,7 @@ class MemberTests(ClientTestCase):
     def test_the_list_is_read_once_a_minute(self):
         """Its cost does not grow with the number of calls. A short deadline does not postpone the read."""
         client = client_on(self.cluster, self.nodes[0], deadline_seconds=0.5)
+        self.slow_down(0.125)
         for _ in range(300):
             self.done(client.get("a"), 0.5)
         self.assertEqual(3, len(self.requests("GET", "/v1/cluster")))
