@@ -45,6 +45,7 @@ class Loop:
 
         Ticks that are missed while the process is paused, for example by garbage collection, are skipped. So a pause counts as
         one tick, and the node reads its waiting messages before its election timeout expires, unless only that tick was left.
+        `hraft.raft.election.leader_disconnected` has the exception: a connection to the leader that is already closed.
         """
         self._ticking.start(self._tick_seconds, now=False)
         self.wake()

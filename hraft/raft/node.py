@@ -234,7 +234,7 @@ class RaftNode:
     def leader_disconnected(self, has_timeout_passed: bool = False) -> None:
         """Record that this follower has no connection to the leader, so that an election can start sooner.
 
-        `has_timeout_passed` means that, by the clock, a whole election timeout has passed since the leader's last message.
+        `has_timeout_passed` means that, by the clock, a whole election timeout has passed without a connection or a message.
         """
         if self.state.role is Role.FOLLOWER:
             election.leader_disconnected(self.state, has_timeout_passed)

@@ -626,6 +626,26 @@ def test_crossing_pre_votes_do_not_split_the_vote_after_a_crash_of_the_leader(wr
     assert (winner == "n2") == any("has the lower id" in decision for decision in decisions)
 
 
+def test_voters_whose_timers_catch_up_campaign_soon_and_in_order():
+    cluster, ticks_counts = without_leader("n2", "n3"), {}
+    for name in ("n2", "n3"):
+        for count in range(1, cluster[name].state.settings.election_timeout_ticks // 2):
+            cluster[name].leader_disconnected(has_timeout_passed=True)
+            cluster.tick(name)
+            if cluster[name].role is Role.PRE_CANDIDATE:
+                ticks_counts.setdefault(name, count)
+    assert 1 == ticks_counts["n2"] < ticks_counts["n3"]
+
+
+def test_a_pre_vote_for_a_later_term_is_no_tie():
+    cluster = without_leader("n2", "n3")
+    while cluster["n2"].role is Role.FOLLOWER:
+        cluster.tick("n2")
+    state = cluster["n2"].state
+    cluster.deliver_from("n3", "n2", PreVote(state.term + 2, state.log.last.index, state.log.last.term))
+    assert [True] == [envelope.message.vote_granted for envelope in cluster.take("n3", PreVoteResponse)]
+
+
 def test_a_voter_that_cannot_win_delays_the_others_for_only_one_campaign():
     """n2 and n4 only reach n3, which needs both of their votes."""
     cluster = without_leader("n2", "n3", "n4")
