@@ -198,7 +198,9 @@ class MemberTests(ClientTestCase):
         client = client_on(self.cluster, self.nodes[0], deadline_seconds=0.5)
         self.slow_down(0.125)
         for _ in range(300):
-            self.done(client.get("a"), 0.5)
+            reading = self.begin(client.get("a"))
+            self.cluster.advance(0.5, step=0.125)
+            self.successResultOf(reading)
         self.assertEqual(3, len(self.requests("GET", "/v1/cluster")))
 
     def test_the_list_is_not_read_with_several_endpoints_or_a_wrong_login(self):

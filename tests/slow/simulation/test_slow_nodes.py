@@ -375,7 +375,7 @@ def test_a_call_for_a_lease_that_is_lost_on_busy_nodes_is_repeated_in_time(
         lease, probes = await client.lease(60), client._caller.probes
         await client.put("held", "yes")
         probes.overloaded_until, urls = float("inf"), probes.endpoints.in_order()
-        probes.check_members = lambda url: None  # As behind a balancer.
+        probes.check_members = lambda *_, **__: None  # As behind a balancer.
         routes.fate = lambda connection, is_response: PacketOutcome.FORGET if is_response else PacketOutcome.ARRIVE
         later(1 + seconds / 4, delattr, routes, "fate")
         if lost_probe_share is not None:
