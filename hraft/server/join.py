@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 JOIN_POLL_SECONDS = 0.05
 #: A node that is waiting for a leader logs a warning after this time. The delay doubles after each warning.
 SILENCE_SECONDS = 10.0
+#: How long a starting node waits to catch up with its leader. The wait has a limit, because a node with a full disk may never
+#: catch up, and `systemctl start` would hang.
+CATCH_UP_SECONDS = 5.0
 #: A node that is still not a member resends its join request after this time, because the request may have been lost. A join
 #: request is safe to repeat, even if the node has become a member meanwhile.
 JOIN_RESEND_SECONDS = 20.0
@@ -141,6 +144,15 @@ class ClusterJoin:
                 silence_seconds *= 2
                 next_log_seconds = clock.seconds() + silence_seconds
                 self._log_missing_voters()
+
+    async def wait_until_caught_up(self) -> None:
+        """Wait until the node can serve reads from its own data. After CATCH_UP_SECONDS, log a warning and return."""
+        node, deadline = self._node, self._clock.seconds() + CATCH_UP_SECONDS
+        while node.removal is None and not node.has_caught_up:
+            if self._clock.seconds() >= deadline:
+                _log.warn("{node}: not caught up with the leader yet; until then, stale reads get status 503", node=node.node_id)
+                return
+            await deferLater(self._clock, JOIN_POLL_SECONDS)
 
     async def wait_until_serving(self) -> None:
         """Wait while the node refuses clients because of a possible split brain (another cluster at any member's --join)."""

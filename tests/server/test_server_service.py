@@ -18,6 +18,7 @@ from hraft.errors import BadCommand, DirectoryUnusable
 from hraft.kv.results import Written
 from hraft.kv.store import KeyValueStore
 from hraft.net.accept_pacing import LATE_RENEWAL_SECONDS, LATE_TURNS_COUNT
+from hraft.node import NodeService
 from hraft.server.service import HraftService
 from hraft.storage.files import LocalFileSystem
 from tests.support.manual_thread import NullReactor
@@ -136,6 +137,24 @@ class ServiceTests(TestCase):
             service.stopService()
             reactor.pump([1.0] * 10)
             self.assertEqual(asked_count, len(reactor.tcpClients), words)
+
+
+@pytest.mark.parametrize("catches_up", [True, False])
+def test_a_node_reports_its_start_when_it_can_serve_local_reads(tmp_path, monkeypatch, catches_up):
+    """A node that cannot catch up reports its start later, with a warning."""
+    monkeypatch.setattr(NodeService, "has_caught_up", False)
+    reactor = NullReactor()
+    service = HraftService(reactor, parse(str(tmp_path / "data")))
+    service._writer.call_briefly = SimulatedThread(reactor)
+    with patch("hraft.server.service.listen", return_value=SimpleNamespace(stop=lambda: succeed(None))), capturedLogs() as events:
+        service.startService()
+        reactor.pump([0.1] * 30)
+        assert service.node.can_reach_leader and not service.is_started
+        monkeypatch.setattr(NodeService, "has_caught_up", catches_up)
+        reactor.pump([0.1] * (1 if catches_up else 30))
+        assert service.is_started
+        service.stopService()
+    assert (0 if catches_up else 1) == sum("not caught up" in formatEvent(event) for event in events)
 
 
 @pytest.mark.scenario("O13")
