@@ -318,20 +318,21 @@ class BlockingDriver:
         self, scheme: str, netloc: str, timeout_seconds: float, scope: CancelToken, patience: Patience | None, is_urgent: bool
     ) -> http.client.HTTPConnection:
         seconds = min(CONNECT_TIMEOUT_SECONDS, timeout_seconds)
+        contexts = self._files.contexts() if scheme == "https" else None
         connection = (
-            http.client.HTTPSConnection(netloc, timeout=seconds, context=self._files.contexts().ordinary)
-            if scheme == "https"
+            http.client.HTTPSConnection(netloc, timeout=seconds, context=contexts.ordinary)
+            if contexts
             else http.client.HTTPConnection(netloc, timeout=seconds)
         )
         connection.response_class = _Response
         # Without this, http.client would silently reconnect after another thread has closed the connection.
         connection.auto_open = 0
-        expires_at, contexts = self.seconds() + seconds, None
+        expires_at, is_connected = self.seconds() + seconds, False
         try:
             connection.sock = self._open_socket(connection.host, connection.port, expires_at, scope)
+            is_connected = True
             # A trailing dot is stripped from the host name below, because the names in certificates have none.
-            if scheme == "https":
-                contexts = self._files.contexts()
+            if contexts:
                 context = contexts.urgent if is_urgent else contexts.ordinary
                 with delaying_forks(NETWORK_SECONDS):
                     connection.sock = context.wrap_socket(
@@ -350,7 +351,7 @@ class BlockingDriver:
                 raise
             if isinstance(error, TimeoutError):
                 raise NotSent(CONNECT_TIMEOUT, has_timed_out=True) from error
-            if self._files.should_retry_with_all_curves(error, contexts):
+            if is_connected and self._files.should_retry_with_all_curves(error, contexts):
                 return self._connect(scheme, netloc, timeout_seconds, scope, patience, is_urgent)
             raise NotSent(reason_of(error)) from error
         return connection
@@ -643,9 +644,10 @@ class _ResponseStream:
             del self.connection.send
             try:
                 self._socket.sendall(b"".join(pieces))
-            except (ssl.SSLError, ConnectionError):
+            except (ssl.SSLError, ConnectionError) as error:
                 # If the node has sent a TLS alert, for example "certificate required", this read raises that more useful error.
-                self._socket.recv(1)
+                if _is_network_error(error, inf):
+                    self._socket.recv(1)
                 raise
         with self._errors(lambda _: response_timeout(timeout_seconds), inf):
             self._response = _call_with_extended_timeout(self._socket, self.connection.getresponse, patience, ResponseLost)

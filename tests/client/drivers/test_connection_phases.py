@@ -4,6 +4,7 @@ The client uses a real node. One chosen request is sent to a host name instead, 
 """
 
 import asyncio
+import errno
 import os
 import signal
 import socket
@@ -380,6 +381,30 @@ def test_a_timeout_error_of_a_signal_handler_reaches_the_program_when_a_socket_t
     monkeypatch.setattr(blocking, "monotonic_seconds", seconds)
     with BlockingClient(cacert=certificates.ca()) as client:
         interrupt_a_read(client, stall, raised)
+
+
+@pytest.mark.parametrize("phase", ["headers", "plain headers"])
+@pytest.mark.parametrize("kind", [ConnectionError, BrokenPipeError, TimeoutError])
+def test_the_exception_of_a_signal_handler_reaches_the_program_while_a_request_is_sent(may_block, stall, monkeypatch, kind):
+    """The driver must not read from the socket afterwards. That read would block, or replace the exception."""
+
+    def sendall(*_):
+        raise raised
+
+    def recv(*_):
+        raise ConnectionResetError(errno.ECONNRESET, "reset")
+
+    def connect(*arguments):
+        connection = connect_really(*arguments)
+        connection.sock.__class__ = type("Socket", (type(connection.sock),), {"__slots__": (), "sendall": sendall, "recv": recv})
+        return connection
+
+    raised, connect_really = kind("the program's own"), blocking.BlockingDriver._connect
+    monkeypatch.setattr(blocking.BlockingDriver, "_connect", connect)
+    monkeypatch.setattr(blocking, "CONNECT_TIMEOUT_SECONDS", PATIENCE_SECONDS)
+    with BlockingClient(stall.url, cacert=certificates.ca()) as client, pytest.raises(kind) as caught:
+        blocking.run(client._wrapped._scope.driver.send("GET", stall.url, {}, None, PATIENCE_SECONDS))
+    assert raised is caught.value
 
 
 def interrupt_a_read(client, stall, raised, closes=False):
