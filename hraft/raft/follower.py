@@ -29,6 +29,7 @@ def _follow(state: RaftState, leader: str) -> None:
         state.become_follower(state.term, leader)
     state.ticks_since_leader = 0
     state.election_ticks = 0
+    state.is_timeout_ordered = False
 
 
 def on_append_entries(state: RaftState, leader: str, request: AppendEntries) -> None:

@@ -150,7 +150,7 @@ class RaftState:
         self.ticks_since_leader = 0 if self.log.last_index else settings.election_timeout_ticks
         self.election_ticks = 0
         self.randomized_election_timeout_ticks = 0
-        #: Whether `election.leader_disconnected` has replaced the random timeout.
+        #: Whether `election.leader_disconnected` has replaced the random timeout since the leader's last message.
         self.is_timeout_ordered = False
         # State of candidates and of leaders.
         self.campaign: Campaign | None = None

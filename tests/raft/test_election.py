@@ -646,6 +646,16 @@ def test_a_pre_vote_for_a_later_term_is_no_tie():
     assert [True] == [envelope.message.vote_granted for envelope in cluster.take("n3", PreVoteResponse)]
 
 
+def test_a_message_of_the_leader_ends_the_tie_break():
+    cluster = without_leader("n2", "n3")
+    state = cluster["n2"].state
+    cluster.deliver_from("n1", "n2", heartbeat(state.term))
+    while cluster["n2"].role is Role.FOLLOWER:
+        cluster.tick("n2")
+    cluster.deliver_from("n3", "n2", PreVote(state.term + 1, state.log.last.index, state.log.last.term))
+    assert [True] == [envelope.message.vote_granted for envelope in cluster.take("n3", PreVoteResponse)]
+
+
 def test_a_voter_that_cannot_win_delays_the_others_for_only_one_campaign():
     """n2 and n4 only reach n3, which needs both of their votes."""
     cluster = without_leader("n2", "n3", "n4")
