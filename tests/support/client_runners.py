@@ -9,7 +9,7 @@ from hraft.client.drivers.blocking import run
 
 def in_asyncio(work):
     with ThreadPoolExecutor(1) as thread:  # This one may have the event loop of Twisted's asyncio reactor.
-        thread.submit(asyncio.run, work).result()
+        return thread.submit(asyncio.run, work).result()
 
 
 RUNNERS = {

@@ -9,8 +9,7 @@ import ast
 import dis
 import re
 import sys
-from asyncio import new_event_loop, run
-from concurrent.futures import ThreadPoolExecutor
+from asyncio import new_event_loop
 from contextlib import ExitStack, closing
 from functools import cache, partial
 from importlib import import_module
@@ -32,6 +31,7 @@ from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory
 from twisted.web.client import HTTPConnectionPool
 
+from tests.support.client_runners import in_asyncio
 from tests.support.paths import ROOT
 
 
@@ -128,11 +128,10 @@ def connect_with_aiohttp():
         async with ClientSession() as session:
             await session.get(f"https://127.0.0.1:{port}/")
 
-    # The main thread may have the event loop of Twisted's asyncio reactor.
-    with socket() as refusing, ThreadPoolExecutor(1) as thread:
+    with socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         with pytest.raises(ClientConnectorError):
-            thread.submit(run, connect(refusing.getsockname()[1])).result()
+            in_asyncio(connect(refusing.getsockname()[1]))
 
 
 #: Makes the library call a method that hraft overrides.

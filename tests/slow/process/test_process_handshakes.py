@@ -6,8 +6,6 @@ the tests to those of the system. The ways that need further nodes or programs a
 
 from __future__ import annotations
 
-import asyncio
-from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
 from pathlib import Path
 from urllib.parse import quote
@@ -20,6 +18,7 @@ from twisted.internet.ssl import Certificate
 from twisted.web.client import Agent, BrowserLikePolicyForHTTPS, HTTPConnectionPool
 
 from hraft import AsyncioClient, BlockingClient, Credentials, TwistedClient, Unavailable, read_credentials
+from tests.support.client_runners import in_asyncio
 from tests.support.etcdctl import etcdctl, needs_etcd
 from tests.support.handshakes import (
     COMMANDS,
@@ -48,11 +47,6 @@ pytestmark = [pytest.mark.usefixtures("may_block"), needs_posix]
 def set_variables(monkeypatch, variables):
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-
-
-def in_new_event_loop(coroutine):
-    with ThreadPoolExecutor(1) as thread:  # The reactor of the tests may be an event loop, too.
-        return thread.submit(asyncio.run, coroutine).result()
 
 
 # --- the clients ------------------------------------------------------------------------------------
@@ -94,7 +88,7 @@ async def seen_by(kind, arguments):
     if kind is TwistedClient:
         return await write_and_watch(kind, arguments)
     if kind is AsyncioClient:
-        return in_new_event_loop(write_and_watch(kind, arguments))
+        return in_asyncio(write_and_watch(kind, arguments))
     with kind(**arguments) as client, client.watch("seen") as watch:
         client.put("seen", "yes")
         return next(watch).events[0].record.value
@@ -125,7 +119,7 @@ async def test_a_client_refuses_an_authority_that_the_system_does_not_have(publi
         if kind is TwistedClient:
             await ask()
         elif kind is AsyncioClient:
-            in_new_event_loop(ask())
+            in_asyncio(ask())
         else:
             with kind(public) as client:
                 client.status(public)
@@ -176,7 +170,7 @@ def test_the_storage_of_limits(secured, mutual, monkeypatch, half, way):
         login = f"{USER}:{quote(PASSWORD, safe='')}" if way == "password" else f":{TOKEN}"
         uri = f"hrafts://{login}@{mutual.removeprefix('https://')}"
     count = storage_from_string(half + uri, **options).incr(half + way, 60, 2)
-    assert 2 == (in_new_event_loop(count) if half else count)
+    assert 2 == (in_asyncio(count) if half else count)
 
 
 @needs_library("celery", "celery")

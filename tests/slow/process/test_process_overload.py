@@ -35,7 +35,6 @@ async def test_a_lease_survives_the_loss_of_the_only_endpoint(cluster, tmp_path,
             replica.kill()
             assert 600 == (await client.renew(lease.id)).ttl_seconds
 
-    monkeypatch.setattr("hraft.client.routing.caller._LONGEST_MEMBERS_READ_SECONDS", PATIENCE_SECONDS)
     monkeypatch.setattr("hraft.client.routing.scope.CLIENT_REFUSED_SECONDS", PATIENCE_SECONDS)
     for module in ("caller", "probes"):
         monkeypatch.setattr(f"hraft.client.routing.{module}.CLIENT_MEMBER_CHECK_SECONDS", PATIENCE_SECONDS)
