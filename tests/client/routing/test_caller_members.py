@@ -15,6 +15,10 @@ from tests.support.fake_cluster import Response
 CLUSTER, OTHER = "a" * 32, "b" * 32
 
 
+def proxy_error(status):
+    return lambda received: succeed(Response(status, b"<html>"))
+
+
 class MemberTests(ClientTestCase):
     """The only endpoint is the leader of three nodes."""
 
@@ -137,20 +141,42 @@ class MemberTests(ClientTestCase):
         self.fail_over()
         self.done(self.client.get("a"), 1.0)
 
-    def test_checks_are_urgent_if_the_endpoint_has_no_leader_for_a_renewal(self):
+    def has_urgent_checks_after(self, fault):
+        self.client = client_on(self.cluster, self.nodes[0])
         lease, urgent_paths = self.done(self.client.lease(60)), self.record_urgent_paths()
-        for code in ("overloaded", "no_leader"):
-            self.client._caller.endpoints.prefer(self.nodes[0])
-            self.cluster.faults.append(self.cluster.say(503, code))
-            self.done(self.client.renew(lease.id), 2.0)
-            self.assertEqual(code == "no_leader", "livez" in urgent_paths)
+        self.cluster.faults.append(fault)
+        self.done(self.client.renew(lease.id), 3.0)
+        return "livez" in urgent_paths
 
-    def test_a_client_with_rare_calls_refreshes_its_list_after_an_overload(self):
-        self.slow_down(4.0)
-        self.done(self.client.get("a"), 90.0)
+    def test_checks_are_urgent_if_the_endpoint_of_a_renewal_is_out_of_service(self):
+        for code in ("no_leader", "node_removed", "stopping", "joining"):
+            self.assertTrue(self.has_urgent_checks_after(self.cluster.say(503, code)), code)
+        for status in (502, 503):
+            self.assertTrue(self.has_urgent_checks_after(proxy_error(status)), status)
+
+    def test_checks_are_not_urgent_if_the_endpoint_of_a_renewal_is_busy(self):
+        for code in ("read_failed", "too_many_connections", "logins_busy"):
+            self.assertFalse(self.has_urgent_checks_after(self.cluster.say(503, code)), code)
+        self.assertFalse(self.has_urgent_checks_after(proxy_error(504)))
+
+    def test_a_client_with_rare_calls_refreshes_its_list_after_a_slow_response(self):
+        for deadline_seconds, slow_seconds in ((2.0, 0.3), (5.0, 1.5), (30.0, 4.0)):
+            client = client_on(self.cluster, self.nodes[0], deadline_seconds=deadline_seconds)
+            self.slow_down(slow_seconds)
+            self.done(client.get("a"), 90.0)
+            del self.cluster.request
+            self.cluster.received.clear()
+            self.done(client.get("a"))
+            self.assertEqual(1, len(self.requests("GET", "/v1/cluster")), deadline_seconds)
+
+    def test_one_fast_response_in_an_overload_starts_no_read_of_the_list(self):
+        client = client_on(self.cluster, self.nodes[0], deadline_seconds=5.0)
+        self.done(client.get("a"), 50.0)
+        self.slow_down(1.5)
+        self.done(client.get("a"), 20.0)
         del self.cluster.request
-        self.done(self.client.get("a"))
-        self.assertEqual(2, len(self.requests("GET", "/v1/cluster")))
+        self.done(client.get("a"))
+        self.assertEqual(1, len(self.requests("GET", "/v1/cluster")))
 
     def test_reading_the_list_costs_a_lease_no_connection(self):
         """The list is read again when the overload has ended."""
@@ -163,7 +189,7 @@ class MemberTests(ClientTestCase):
             self.assertTrue(lease.is_held)
             del self.cluster.request
             self.cluster.received.clear()
-            self.done(client.get("a"), 60.0)
+            self.cluster.advance(70.0)
             self.assertNotEqual([], self.requests("GET", "/v1/cluster"))
             self.done(client.close())
 
