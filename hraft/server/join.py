@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 JOIN_POLL_SECONDS = 0.05
 #: A node that is waiting for a leader logs a warning after this time. The delay doubles after each warning.
 SILENCE_SECONDS = 10.0
-#: How long a starting node waits to catch up with its leader. The wait has a limit, because a node with a full disk may never
-#: catch up, and `systemctl start` would hang.
+#: How long a starting node waits for `NodeService.has_caught_up`. The wait has a limit, because a node with a full disk may
+#: never catch up, and `systemctl start` would hang.
 CATCH_UP_SECONDS = 5.0
 #: A node that is still not a member resends its join request after this time, because the request may have been lost. A join
 #: request is safe to repeat, even if the node has become a member meanwhile.

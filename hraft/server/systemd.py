@@ -29,7 +29,7 @@ _log = Logger()
 class SupervisorStatus(msgspec.Struct, frozen=True):
     """The state of a node, as reported to systemd.
 
-    `is_started` is true once the node has joined its cluster and found the leader, or has found out that it was removed.
+    `is_started` is true once the node has logged its successful start, or has found out that it was removed.
     `is_working` is true while its liveness checks pass. `words` is the text that `systemctl status` shows.
     """
 
