@@ -367,7 +367,7 @@ class Calls:
     async def _sent(self, request: Request, within_seconds: float | None = None) -> Response:
         deadline = self._deadline(within_seconds)
         if self._new_watches:
-            watches = tuple(self._new_watches)
+            watches = list(self._new_watches)
             for watch in watches:
                 await watch.mark_before_write(deadline, self._scope, watches)
                 # A watch that has not connected stays, because its `with` block would discard the recorded revision.

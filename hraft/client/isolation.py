@@ -163,7 +163,7 @@ def _move_all(new: IsolationTarget | None) -> None:
 
 
 def _living() -> list[Movable]:
-    return [each for reference in _listed.copy() if (each := reference()) is not None]
+    return [each for reference in dict(_listed) if (each := reference()) is not None]
 
 
 def warn_of_calls(url: str, patch: Callable[[object, str, object], object]) -> None:

@@ -48,7 +48,7 @@ def living_objects() -> list[ForkAware]:
     """
     if _process_id != os.getpid():
         return []
-    return [each for reference in _objects.copy() if (each := reference()) is not None]
+    return [each for reference in dict(_objects) if (each := reference()) is not None]
 
 
 def check_process() -> None:
@@ -61,7 +61,7 @@ def check_process() -> None:
         with _forking.setdefault(os.getpid(), threading.Lock()):
             if _process_id != os.getpid():
                 leave_sockets_to_parent()
-                for reference in _objects.copy():
+                for reference in dict(_objects):
                     if (each := reference()) is not None:
                         each._after_fork()
                 _process_id = os.getpid()

@@ -247,12 +247,12 @@ class AsyncioDriver:
         return await self.send(method, url, headers, body, max(0.001, next_look.when() - loop.time()), scope, patience, is_urgent)
 
     def close_idle_connections(self, url: str | None = None) -> None:
-        for loop, (session, _) in tuple(self._sessions.items()):
+        for loop, (session, _) in dict(self._sessions).items():
             if isinstance(session.connector, _Connector):
                 _call_in(loop, partial(session.connector.close_idle_connections, url))
 
     async def close(self) -> None:
-        loop, tasks = _running_loop(), self._tasks.copy()
+        loop, tasks = _running_loop(), set(self._tasks)
         # Cancel through `call_soon_threadsafe`, so that each task first gets to begin. A task that is cancelled before its first
         # step would not run its `finally` block.
         for task in tasks:
@@ -262,7 +262,7 @@ class AsyncioDriver:
             if own := [task for task in tasks if task.get_loop() is loop]:
                 await asyncio.gather(*own, return_exceptions=True)
         finally:
-            for other, (_, opened) in tuple(self._sessions.items()):
+            for other, (_, opened) in dict(self._sessions).items():
                 if other is loop:
                     await opened.aclose()
                 else:
@@ -270,13 +270,13 @@ class AsyncioDriver:
 
     async def _new_session(self, loop: asyncio.AbstractEventLoop) -> aiohttp.ClientSession:
         """Open the HTTP session of the running event loop."""
-        for other, (_, opened) in tuple(self._sessions.items()):
+        for other, (_, opened) in dict(self._sessions).items():
             # This other loop was closed without closing its async generators, so its session is still open. With the loop closed,
             # `aclose` does not suspend, and a single `send` completes it.
             if other.is_closed():
                 with suppress(StopIteration, RuntimeError):
                     opened.aclose().send(None)
-        for task, other in tuple(self._delayed.items()):
+        for task, other in dict(self._delayed).items():
             if other.is_closed():
                 self._start_delayed(task)
         opened = self._open()
@@ -303,7 +303,7 @@ class AsyncioDriver:
         finally:
             del self._sessions[loop]
             await session.close()
-            for stream in tuple(self._reading):
+            for stream in list(self._reading):
                 if stream.loop is loop:
                     stream.close()
 
@@ -356,7 +356,7 @@ class _Connector(aiohttp.TCPConnector):
         self._idle: WeakKeyDictionary[Any, URL] = WeakKeyDictionary()
 
     def close_idle_connections(self, url: str | None = None) -> None:
-        for protocol, last_url in tuple(self._idle.items()):
+        for protocol, last_url in dict(self._idle).items():
             if url is None or last_url.origin() == URL(url, encoded=True).origin():
                 del self._idle[protocol]
                 if protocol.transport is not None:
@@ -491,7 +491,7 @@ class _Latch:
     def set(self) -> None:
         self._is_set = True
         running = _running_loop()
-        for woken in self._waiting.copy():
+        for woken in list(self._waiting):
             if woken.get_loop() is running:
                 _wake(woken)
             else:

@@ -132,7 +132,7 @@ _cleaning: set[Any] = set()
 
 @atexit.register
 def _finish_cleaning() -> None:
-    for greenlet in _cleaning.copy():
+    for greenlet in set(_cleaning):
         greenlet.join(_CLEAN_UP_SECONDS)
 
 
@@ -283,7 +283,7 @@ class BlockingDriver:
         return stream
 
     async def close(self) -> None:
-        for reference in tuple(self._streams.values()):
+        for reference in list(self._streams.values()):
             if (stream := reference()) is not None:
                 stream.close()
         self.close_idle_connections()
@@ -466,7 +466,7 @@ def _pool_key(origin: str) -> tuple[str, int]:
 
 
 def _close_idle(pool: _Pool, url: str | None = None) -> None:
-    for (origin, _), connections in tuple(pool.items()):
+    for (origin, _), connections in dict(pool).items():
         # Pop one connection at a time until the list is empty, because other threads also take connections from it.
         with suppress(IndexError):
             while url is None or f"{url}/".startswith(f"{origin}/"):
@@ -741,7 +741,7 @@ class _Latch:
 
     def set(self) -> None:
         self._is_set = True
-        for waiting in self._waiting.copy():
+        for waiting in list(self._waiting):
             try:
                 waiting.release()
             except RuntimeError as error:  # Another thread has released the lock.

@@ -114,7 +114,7 @@ def leave_sockets_to_parent() -> None:
     each descriptor is redirected to a connection that is already closed. The socket objects are detached, so the driver never
     uses these descriptor numbers again.
     """
-    inherited = [reference() for reference, (process_id, _) in _sockets.copy().items() if process_id != os.getpid()]
+    inherited = [reference() for reference, (process_id, _) in dict(_sockets).items() if process_id != os.getpid()]
     if owned := [opened for opened in inherited if opened is not None and is_own(opened)]:
         ended, other_end = socket.socketpair()
         with ended, other_end:
@@ -128,6 +128,6 @@ def check_all() -> None:
 
     Otherwise the interpreter, in closing such a socket, would close an application file that may still have unwritten data.
     """
-    for reference in _sockets.copy():
+    for reference in dict(_sockets):
         if (opened := reference()) is not None:
             is_own(opened)

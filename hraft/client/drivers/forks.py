@@ -118,7 +118,7 @@ def _must_wait(thread: int, longest_seconds: float) -> bool:
     # During the exit, only a thread's outermost block waits. A nested block must proceed, because the exit is waiting for the
     # outer block to end.
     if _exiting_threads:
-        return thread not in _exiting_threads and [each for each, _, _ in _work.copy().values()].count(thread) == 1
+        return thread not in _exiting_threads and [each for each, _, _ in dict(_work).values()].count(thread) == 1
     return longest_seconds > 0 and thread not in _forking_threads
 
 
@@ -140,7 +140,7 @@ class _Exit:
             _exiting_threads.add(own)
             while any(
                 thread != own and monotonic() < (min(at, began_at) + seconds if seconds else began_at + _CALLBACK_SECONDS)
-                for thread, at, seconds in _work.copy().values()
+                for thread, at, seconds in dict(_work).values()
             ):
                 sleep(_LOOK_SECONDS)
 
@@ -156,7 +156,7 @@ def _before_fork() -> None:
     _forking_threads.add(own)
     while any(
         thread != own and monotonic() < min(began_at, forked_at) + longest_seconds
-        for thread, began_at, longest_seconds in _work.copy().values()
+        for thread, began_at, longest_seconds in dict(_work).values()
     ):
         _forking_threads.discard(own)
         sleep(_LOOK_SECONDS)

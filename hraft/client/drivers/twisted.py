@@ -310,9 +310,9 @@ class TwistedDriver:
         # Begin the scheduled tasks before cancelling them. A task that never began would not run its `finally` block.
         while self._scheduled:
             self._begin(next(iter(self._scheduled)))
-        for running in tuple(self._tasks):
+        for running in list(self._tasks):
             running.cancel()
-        for stream in tuple(self._streams):
+        for stream in list(self._streams):
             stream.close()
         if self._pool is not None:
             await _result_of(self._pool.closeCachedConnections())
@@ -525,7 +525,7 @@ class _Latch:
 
     def set(self) -> None:
         self._is_set = True
-        for woken, timer in self._timers.copy().items():
+        for woken, timer in dict(self._timers).items():
             if timer.active():
                 timer.cancel()
                 self._timers[woken] = self._clock.callLater(0, woken.callback, None)

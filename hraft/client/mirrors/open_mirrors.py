@@ -20,7 +20,7 @@ def add(scope: Scope, prefix: str) -> None:
     # The weakref callback is a built-in method on purpose. A signal handler can run inside a callback that is written in Python,
     # and its exception would be lost there.
     _prefixes[ref(scope, _prefixes.pop)] = prefix
-    prefixes = _prefixes.copy()
+    prefixes = dict(_prefixes)
     if list(prefixes.values()).count(prefix) < _MANY_MIRRORS_COUNT:
         return
     scopes = [reference() for reference, each in prefixes.items() if each == prefix]

@@ -224,7 +224,7 @@ class Synchronizer:
     def good_state(self) -> State | None:
         """Return a copy of the state that the application sees, or None if the mirror has no content yet."""
         pairs = self.pairs
-        return None if pairs is None else State(pairs.copy(), Position(self._cluster, self._revision), self.last_confirmed_at)
+        return None if pairs is None else State(dict(pairs), Position(self._cluster, self._revision), self.last_confirmed_at)
 
     def _report(self) -> None:
         """Start delivering the queued changes to `on_change`. A subclass also writes its log messages here.
@@ -264,7 +264,7 @@ class Synchronizer:
         `content` itself is not kept sorted: new keys are appended, because inserting them in order would make each change slow in
         a large mirror.
         """
-        pairs = self.content.copy()
+        pairs = dict(self.content)
         keys = list(map(attrgetter("key"), pairs.values()))
         if keys == sorted(keys):
             return pairs
@@ -618,7 +618,7 @@ class Synchronizer:
                 if event.record is not None if known is None else known.mod_revision < event.mod_revision:
                     events.append(replace(event, previous=known))
             if len(events) > 1:
-                pairs = pairs.copy()
+                pairs = dict(pairs)
             for event in events:
                 if event.record is None:
                     pairs.pop(self._name(event.key), None)

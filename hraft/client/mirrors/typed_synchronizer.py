@@ -105,14 +105,14 @@ class TypedSynchronizer(Synchronizer, Generic[T]):
         if parent.good is not None:
             self.good, self._error = parent.good, parent.error
             state = parent.good[1]
-            self._begin_with(State(state.pairs.copy(), state.position, parent.last_confirmed_at))
+            self._begin_with(State(dict(state.pairs), state.position, parent.last_confirmed_at))
             self.has_inherited = True
 
     def _adopt(self, state: State) -> str | None:
         result = self._instance(state.pairs, [])
         if isinstance(result, InvalidSettings):
             return f"its keys fail validation: {result}"
-        self.good = result, replace(state, pairs=state.pairs.copy())
+        self.good = result, replace(state, pairs=dict(state.pairs))
         return None
 
     def good_state(self) -> State | None:
@@ -166,7 +166,7 @@ class TypedSynchronizer(Synchronizer, Generic[T]):
         """
         steps, self._unconverted, began_at = self._unconverted, [], self._driver.seconds()
         withheld, self._withheld = self._withheld, merged([*self._withheld, *_events_of(steps)])
-        pairs, count = steps[-1][0].pairs.copy(), len(steps)
+        pairs, count = dict(steps[-1][0].pairs), len(steps)
         last = result = self._instance(pairs, self._withheld)
         for tries_count in range(LOOK_BACK_COUNT, 0, -1):
             if not isinstance(result, InvalidSettings) or not (earlier := self._earlier(steps[:count], result, tries_count)):

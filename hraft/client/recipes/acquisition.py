@@ -49,7 +49,7 @@ class _ThreadLocks(threading.local):
         self._prefixes[ref(lease, self._prefixes.pop)] = prefix
 
     def leases(self, prefix: bytes) -> list[ref[LeaseKeeper]]:
-        return [lease for lease, each in self._prefixes.copy().items() if each == prefix]
+        return [lease for lease, each in dict(self._prefixes).items() if each == prefix]
 
 
 _thread_locks = _ThreadLocks()

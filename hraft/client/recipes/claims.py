@@ -63,7 +63,7 @@ class Claims:
     @property
     def first(self) -> tuple[Scope, TaskIdentity] | tuple[None, None]:
         """The scope that has the claim and the identity of its task or thread, or (None, None) if the claim is free."""
-        for scope, user in self._claims.copy().items():
+        for scope, user in dict(self._claims).items():
             if scope.reason is None:
                 return scope, user
             self._claims.pop(scope, None)

@@ -199,7 +199,7 @@ class Contender:
                 lease.on_lost(TaskIdentity.present().delegate)
             lost = "lost the lock %s: its lease has ended, or its key was deleted"
             lease.on_lost(partial(scope.log.write, "warning", lost, terms.name))
-            for callback in tuple(self._callbacks):
+            for callback in list(self._callbacks):
                 lease.on_lost(callback)
             return fence
         except BaseException:

@@ -275,7 +275,7 @@ class Batches:
             return
         try:
             self._close(kind, batch)
-            requests = batch.requests.copy()
+            requests = dict(batch.requests)
             batch.responses = await self._responses(url, cluster, requests) if requests else {}
             batch.error = None
         except NoResponse as error:

@@ -69,7 +69,7 @@ class OwnWrites:
         if request.path.startswith(_KEY_PATHS) or _CHANGE.search(response.body):
             self._clusters.add(cluster)
             self._writes.add((revision, cluster))
-            related = sorted(self._writes.copy())
+            related = sorted(self._writes)
             if len(self._clusters) > 1:
                 related = [write for write in related if has_same_ids(write[1], cluster)]
             self._writes.difference_update(related[:-1])
@@ -79,7 +79,7 @@ class OwnWrites:
         if cluster is None or self._clusters <= {cluster}:  # Nodes of early releases report no cluster.
             return None
         checked_cluster, checked_revision = self._checked
-        for revision, written_cluster in self._writes.copy():
+        for revision, written_cluster in set(self._writes):
             has_passed = cluster == checked_cluster and checked_revision >= revision
             if cluster != written_cluster and has_same_ids(cluster, written_cluster) and not has_passed:
                 return revision, written_cluster
@@ -99,5 +99,5 @@ class OwnWrites:
         cluster of that write, so that `cluster` rejects the request until it has passed `check`.
         """
         # After a fork, the client has inherited the parent's write history, but has no cluster id until it reaches a node.
-        write = max(self._writes.copy(), default=None) if cluster is None else self.missing_in(cluster)
+        write = max(set(self._writes), default=None) if cluster is None else self.missing_in(cluster)
         return cluster if write is None else write[1]

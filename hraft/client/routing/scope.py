@@ -160,7 +160,7 @@ class Scope:
         self._owners = ()
 
     def _stop_all(self) -> None:
-        for stop, scope in self._stops.copy().items():
+        for stop, scope in dict(self._stops).items():
             stop()
             scope.discard(stop)
 

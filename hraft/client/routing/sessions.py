@@ -73,7 +73,7 @@ class _Session:
                 woken.set()
 
     def wake_up_to(self, last_serial: float) -> None:
-        for serial, woken in self.waiting.copy().items():
+        for serial, woken in dict(self.waiting).items():
             if serial <= last_serial:
                 woken.set()
 
@@ -214,7 +214,7 @@ def _after_fork() -> None:
 
     If the child kept the parent's session, the cluster would take the child's writes for retries of the parent's writes.
     """
-    for reference in _all.copy():
+    for reference in set(_all):
         if (sessions := reference()) is not None:
             sessions._session = _Session()
 
