@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from itertools import count
+from math import inf
 
 import msgspec
 
@@ -54,6 +55,9 @@ class LeaseKeeper:
         self._process_id = os.getpid()
         self._cluster = client.caller.endpoints.cluster
         self._is_renewing = False
+        #: When the pause of the renewal loop should end. It is infinite during a renewal, so that waiting for nodes never counts
+        #: as a blocked process.
+        self._wake_at = inf
         #: Whether `is_held` has returned False because the time to live ran out. After that, a late response to a background
         #: renewal must not make `is_held` True again.
         self._was_seen_expired = False
@@ -117,6 +121,8 @@ class LeaseKeeper:
     def start_keepalive(self) -> None:
         """Start renewing the lease in the background, at intervals of a third of its time to live."""
         if not self._is_renewing and self.scope.reason is None:
+            # The program can block even before the renewal loop begins.
+            self._wake_at = self._driver.seconds() + max(0.0, self._seconds_until_renewal)
             self._driver.start(self._keep_alive)
             # Set the flag last. If an exception interrupts this method, a second renewal loop is better than none.
             self._is_renewing = True
@@ -167,6 +173,7 @@ class LeaseKeeper:
         except GeneratorExit:
             raise
         except BaseException as error:
+            self._wake_at = inf
             if self.scope.reason is not None:
                 raise
             # Restart after a delay: an event loop that is shutting down cancels all tasks, and must not get a new task.
@@ -180,12 +187,16 @@ class LeaseKeeper:
             await self.revoke()
 
     async def _renew_until_end(self) -> None:
+        self._warn_if_blocked()
         scope = self.scope.child(is_background=True)
         # Bring the first renewal forward by a random amount, so that processes that started together do not keep renewing at the
         # same moments.
         pause_seconds = self._seconds_until_renewal * (1 - 0.8 * self.scope.phase)
         while True:
-            await self.scope.pause(min(pause_seconds, self.remaining_seconds))
+            pause_seconds = max(0.0, min(pause_seconds, self.remaining_seconds))
+            self._wake_at = self._driver.seconds() + pause_seconds
+            await self.scope.pause(pause_seconds)
+            self._warn_if_blocked()
             if self.remaining_seconds <= 0:
                 self.end(is_lost=True)
             if self.scope.reason is not None:
@@ -197,6 +208,13 @@ class LeaseKeeper:
                 pause_seconds = self._seconds_until_renewal
             except ClientError:
                 pause_seconds = self.ttl_seconds / 10
+
+    def _warn_if_blocked(self) -> None:
+        """Stop timing the current pause, and log a warning if the pause is overdue by more than a third of the time to live."""
+        late_seconds = self._driver.seconds() - self._wake_at
+        self._wake_at = inf
+        if late_seconds > self.ttl_seconds / 3 and self._is_renewing:
+            self.scope.log.renewal_delayed(self._display_name, late_seconds)
 
     async def has_key(self, parent: Scope | None = None) -> bool:
         """Return False if the lock key `self.key` is certainly gone or detached from the lease, and True otherwise.
@@ -223,6 +241,7 @@ class LeaseKeeper:
         try:
             self._is_revoked = True
             self.revoke_at_close(True)
+            self._warn_if_blocked()  # The program may exit before the renewal loop wakes up.
             self.end()
             # Revoke even a lost lease: it may still exist in the cluster, because each new leader restarts its time to live. That
             # revocation runs in the background, so the caller does not wait for it.

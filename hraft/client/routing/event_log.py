@@ -1,7 +1,7 @@
 """Client logging, to the standard library logger "hraft".
 
-Outages, leader changes, reconnected watches and moves to another cluster are each logged at most once a minute. Other messages
-are not rate-limited.
+Outages, leader changes, reconnected watches, delayed renewals and moves to another cluster are each logged at most once a minute.
+Some warnings about mistakes in the program are logged once for each client. Other messages are not rate-limited.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ class EventLog:
         #: Whether logging is on. hraft's nodes and most of its commands turn it off, because they print their own messages.
         self.is_enabled = True
         self._logged_at: dict[str, float] = {}
+        self._warned_texts: set[str] = set()
         #: The last error of each node that has failed since a request was last served.
         self._failures: dict[str, str] = {}
         self._failing_since: float | None = None
@@ -42,6 +43,32 @@ class EventLog:
             except (ImportError, OSError):  # The interpreter is exiting, or has no free file descriptor.
                 return
             getattr(logging.getLogger("hraft"), level)(text, *values)
+
+    def warn_once(self, text: str, *values: object) -> None:
+        """Log a warning, unless the same `text` was logged before, with any values."""
+        if text not in self._warned_texts:
+            self._warned_texts.add(text)
+            self.write("warning", text, *values)
+
+    def prefix_is_empty(self, prefix: bytes) -> None:
+        """Record that no key has this prefix, and log a warning if the prefix ends like a wildcard pattern."""
+        if prefix.endswith(b"*"):
+            text = "no key begins with %r: * is not a wildcard, so pass the prefix without it"
+            self.warn_once(text, prefix.decode("utf-8", "backslashreplace"))
+
+    def renewal_delayed(self, name: str, seconds: float) -> None:
+        """Log that this process could not run the renewal of a lease or lock until `seconds` after it was due."""
+        if not self._is_due("renewal"):
+            return
+        advice = "run blocking code outside the event loop if there is one, or pass a longer ttl_seconds"
+        monkey = sys.modules.get("gevent.monkey")
+        if monkey is not None and monkey.is_module_patched("threading"):
+            advice = (
+                "under gevent, a slow call into C, such as a database query, blocks all greenlets; "
+                "use threads in place of gevent, make the call cooperative, or pass a longer ttl_seconds"
+            )
+        text = "this process was blocked or paused for at least %.1f s, and could not renew %s during that time: %s"
+        self.write("warning", text, seconds, name, advice)
 
     def failed(self, url: str, reason: str, urls: Iterable[str]) -> None:
         """Record that the node at `url` has failed to serve a request. Log a warning if all nodes in `urls` are failing."""

@@ -110,7 +110,7 @@ class PauseTests(ClientTestCase):
                     self.done(release())
             self.assertEqual(
                 ["lost the lock 'jobs' before its release: its lease had run out"],
-                [record.getMessage() for record in caught.records],
+                [record.getMessage() for record in caught.records if "blocked or paused" not in record.getMessage()],
             )
 
     def test_a_block_that_ends_too_late_raises_if_that_was_requested(self):
