@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -15,6 +14,7 @@ from msgspec import Struct
 
 from hraft.client.calls import ScopedCalls
 from hraft.client.errors import ClientError, LeaseLost, LeaseNotFound, LockLost, LockTimeout
+from hraft.client.recipes.claims import own_locks
 from hraft.client.recipes.lease_keeper import LeaseKeeper, grant_lease
 from hraft.client.recipes.lock_queue import QueueEntry, first_holder, in_order
 from hraft.client.results import GetDone, TxnDone, TxnResult
@@ -33,31 +33,6 @@ _MESSAGE_KEYS_COUNT, _MESSAGE_SECONDS = 8, 2.0
 #: If the wait for a lock is interrupted, such as by Ctrl-C or a cancellation, the client waits this long for its key to be
 #: removed from the queue. After that, the removal continues in the background.
 _INTERRUPTED_SECONDS = 0.5
-
-
-class _ThreadLocks(threading.local):
-    """The locks that the current thread has acquired with a blocking client, to warn if the thread waits for itself."""
-
-    def __init__(self) -> None:
-        #: Maps the lease of each lock to the lock's key prefix. A released lock stays here until its `LeaseKeeper` is
-        #: garbage-collected.
-        self._prefixes: dict[ref[LeaseKeeper], bytes] = {}
-
-    def add(self, lease: LeaseKeeper, prefix: bytes) -> None:
-        # The weakref callback is the built-in `dict.pop` on purpose. A signal handler could run inside a callback written in
-        # Python, and Python would then swallow the handler's exception.
-        self._prefixes[ref(lease, self._prefixes.pop)] = prefix
-
-    def leases(self, prefix: bytes) -> list[ref[LeaseKeeper]]:
-        return [lease for lease, each in dict(self._prefixes).items() if each == prefix]
-
-
-_thread_locks = _ThreadLocks()
-
-
-def is_held_by_this_thread(prefix: bytes) -> bool:
-    """Return whether the current thread holds the lock with this key prefix through a blocking client."""
-    return any((lease := reference()) is not None and lease.is_held for reference in _thread_locks.leases(prefix))
 
 
 class AcquisitionOptions(Struct, frozen=True):
@@ -143,7 +118,7 @@ class Acquisition:
         if has_waited := entry.must_wait:
             if scope.driver.seconds() >= scope.timeout_at:
                 raise LockTimeout
-            scope.driver.start(partial(self._log_holder, waiting, _thread_locks.leases(terms.prefix)))
+            scope.driver.start(partial(self._log_holder, waiting, own_locks(scope).leases(terms.prefix)))
             if scope.timeout_at < inf:
                 # Another client is ahead, so a timeout must raise LockTimeout, even during an outage. Therefore the calls get no
                 # timeout of their own, and `_time_out` ends the wait.
@@ -154,8 +129,7 @@ class Acquisition:
         lease.hand_over()
         scope.check()
         self.fence = fence
-        if scope.driver.is_blocking:
-            _thread_locks.add(lease, terms.prefix)
+        own_locks(scope).add(lease, terms.prefix)
         if has_waited and terms.describe is not None:
             scope.driver.start(partial(self._store_held_since, fence, lease, terms.describe()))
         return fence, lease
@@ -225,22 +199,22 @@ class Acquisition:
     async def _log_holder(self, waiting: Scope, own_leases: list[ref[LeaseKeeper]]) -> None:
         """Log who holds the lock, if the wait lasts longer than a moment.
 
-        `own_leases` are the leases with which the waiting thread has acquired this lock before. They reveal a thread that waits
-        for itself.
+        `own_leases` are the leases with which the waiting thread or task has acquired this lock before. They reveal a caller
+        that waits for itself.
         """
         await waiting.pause(_MOMENT_SECONDS)
         holder = await self._holder(waiting) if waiting.reason is None else None
         if holder is None or waiting.reason is not None:
             return
         own_count = sum((lease := reference()) is not None and lease.is_held for reference in own_leases)
-        # The thread's own leases may belong to a lock with the same name in another cluster. So also check that the holder has
+        # The caller's own leases may belong to a lock with the same name in another cluster. So also check that the holder has
         # our process id.
         if own_count >= self._terms.limit and holder.process_id == self.process_id:
             text = (
-                "waiting for the lock %s, which this thread has already acquired: locks are not reentrant, so release "
-                "the earlier acquisition, or use a `with` block"
+                "waiting for the lock %s, which this %s has already acquired: locks are not reentrant, so release "
+                "the earlier acquisition first, and do not nest blocks or decorated functions that use the same lock"
             )
-            self.scope.log.write("warning", text, self._terms.name)
+            self.scope.log.write("warning", text, self._terms.name, "thread" if self.scope.driver.is_blocking else "task")
         else:
             self._terms.tell(f"waiting for the lock {self._terms.name}, which is held by {holder}")
 

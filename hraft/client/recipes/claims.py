@@ -1,13 +1,49 @@
-"""Ensures that only one thread or task at a time uses a lock object.
+"""Ensures that only one thread or task at a time uses a lock object, and records which locks each of them has acquired.
 
 This works without a `threading.Lock`, because an exception from a signal handler could leave such a lock held.
 """
 
 from __future__ import annotations
 
+import threading
 from contextvars import ContextVar, Token
+from weakref import ref
 
+from hraft.client.recipes.lease_keeper import LeaseKeeper
 from hraft.client.routing.scope import Scope
+
+
+class AcquiredLocks:
+    """The locks that one thread or task has acquired, to warn if that thread or task waits for itself."""
+
+    def __init__(self) -> None:
+        #: Maps the lease of each lock to the lock's key prefix. A released lock stays here until its `LeaseKeeper` is
+        #: garbage-collected.
+        self._prefixes: dict[ref[LeaseKeeper], bytes] = {}
+
+    def add(self, lease: LeaseKeeper, prefix: bytes) -> None:
+        # The weakref callback is the built-in `dict.pop` on purpose. A signal handler could run inside a callback written in
+        # Python, and Python would then swallow the handler's exception.
+        self._prefixes[ref(lease, self._prefixes.pop)] = prefix
+
+    def leases(self, prefix: bytes) -> list[ref[LeaseKeeper]]:
+        return [lease for lease, each in dict(self._prefixes).items() if each == prefix]
+
+    def is_held(self, prefix: bytes) -> bool:
+        """Return whether the thread or task still holds the lock with this key prefix."""
+        return any((lease := reference()) is not None and lease.is_held for reference in self.leases(prefix))
+
+
+class _ThreadLocks(AcquiredLocks, threading.local):
+    """The locks of the current thread. A thread has a new `TaskIdentity` inside `Context.run`, but still waits for itself."""
+
+
+_thread_locks = _ThreadLocks()
+
+
+def own_locks(scope: Scope) -> AcquiredLocks:
+    """Return the locks of the calling thread if `scope` belongs to a blocking client, and otherwise those of the calling task."""
+    return _thread_locks if scope.driver.is_blocking else TaskIdentity.present().locks
 
 
 class TaskIdentity:
@@ -25,6 +61,7 @@ class TaskIdentity:
         #: Set when this task or thread has just failed to acquire a lock object because the object was in use. The value is the
         #: scope of the acquisition or `with` block that was using the object.
         self.refused_for: Scope | None = None
+        self.locks = AcquiredLocks()
 
     def works_for(self, other: TaskIdentity | None) -> bool:
         return other is not None and other.name in (self.name, self.creator)

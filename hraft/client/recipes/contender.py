@@ -19,8 +19,8 @@ from typing import TypeVar, cast
 from hraft import limits
 from hraft.client.calls import Calls, ScopedCalls, calls_of
 from hraft.client.errors import LockLost
-from hraft.client.recipes.acquisition import Acquisition, AcquisitionOptions, is_held_by_this_thread
-from hraft.client.recipes.claims import Claims, TaskIdentity
+from hraft.client.recipes.acquisition import Acquisition, AcquisitionOptions
+from hraft.client.recipes.claims import Claims, TaskIdentity, own_locks
 from hraft.client.recipes.lease_keeper import LeaseKeeper
 from hraft.client.recipes.lock_queue import first_holder, queue_prefix, read_queue
 from hraft.client.results import TxnResult
@@ -148,6 +148,15 @@ class Contender:
             raise LockLost(f"the lock {self.display_name} is not held")
         return acquisition.lease
 
+    def warn_if_unused(self) -> None:
+        """Log a warning for a boolean test such as `if client.lock(name):`, unless this object has tried to acquire the lock."""
+        if not self._was_used:
+            text = (
+                "the lock or election object for %s is always true, and has acquired nothing: use `with` or `acquire` for a "
+                "lock, and `campaign` for an election; to test whether the object exists, write `is not None`"
+            )
+            self.calls.scope.log.warn_once(text, self.display_name)
+
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Call `callback` if the current acquisition is lost. If there is none, call it whenever a future one is lost."""
         check_on_lost(self.calls.scope, callback)
@@ -251,7 +260,7 @@ class Contender:
         if self._has_refused(TaskIdentity.present()):
             text = "the lock %s was not released, because another task or thread is using the same lock object"
             self.calls.scope.log.write("warning", text, self.display_name)
-        elif not self._was_used and is_held_by_this_thread(self.prefix):
+        elif not self._was_used and own_locks(self.calls.scope).is_held(self.prefix):
             text = "the lock %s was not released, because another object has acquired it: keep that object, and release it"
             self.calls.scope.log.write("warning", text, self.display_name)
         else:

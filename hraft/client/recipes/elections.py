@@ -41,6 +41,10 @@ class ElectionHandle:
     def __init__(self, contender: Contender) -> None:
         self._contender = contender
 
+    def __bool__(self) -> bool:
+        self._contender.warn_if_unused()
+        return True
+
     @property
     def is_leader(self) -> bool:
         """Whether this client is the leader, according to its local state."""

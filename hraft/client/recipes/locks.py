@@ -30,6 +30,10 @@ class LockHandle:
     def __init__(self, contender: Contender) -> None:
         self._contender = contender
 
+    def __bool__(self) -> bool:
+        self._contender.warn_if_unused()
+        return True
+
     @property
     def is_held(self) -> bool:
         """Whether the lock is held, according to the client's local state.
