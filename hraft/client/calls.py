@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import Any, Literal, TypeAlias
 from weakref import WeakKeyDictionary
 
@@ -136,18 +137,33 @@ class Calls:
     ) -> Page:
         """Return the first page of the keys with the prefix, or of the keys in the range [start, end).
 
+        A page has at most `limit` keys, by default 1,000. To read all keys, use `items`. If more pages exist, and you pass
+        neither `limit` nor `after`, the client logs one warning. Pass `limit=1` if you need only the revision.
+
         Pass `after=page.next` to get the next page. Also pass `revision=page.revision` to read all pages from the same state of
         the store. Raises Compacted if the cluster no longer has that revision.
         """
         request = _page_request(prefix, start, end, after, limit, keys_only, level, max_lag_seconds, min_revision, revision)
         response = check_success(await self._call(request))
         age = response.headers.get("x-hraft-age-ms", "")
-        return encoding.read_page(response.body, int(age) / 1000 if age.isdigit() else None)
+        page = encoding.read_page(response.body, int(age) / 1000 if age.isdigit() else None)
+        if page.next is not None and limit is None and after is None:
+            text = (
+                "get_many returned only the first %d of %d keys: use `items` to read all keys, "
+                "or pass `limit=` if the program follows `next` or needs only the revision"
+            )
+            self._scope.log.warn_once(text, len(page.pairs), page.count)
+        if not page.count and prefix is not None and after is None:
+            self._scope.log.prefix_is_empty(to_bytes(prefix))
+        return page
 
     async def count(self, prefix: Key | None = None, *, start: Key | None = None, end: Key | None = None) -> int:
         """Return the number of keys with the prefix, or in the range [start, end)."""
         query = query_of([*range_query(prefix, start, end), ("count_only", None)])
-        return encoding.read_page(check_success(await self._call(Request("GET", "/v1/kv", query))).body, None).count
+        count = encoding.read_page(check_success(await self._call(Request("GET", "/v1/kv", query))).body, None).count
+        if not count and prefix is not None:
+            self._scope.log.prefix_is_empty(to_bytes(prefix))
+        return count
 
     async def items(self, prefix: Key | None = None, **options: Any) -> AsyncIterator[KeyValue]:
         """Iterate over all selected keys. The options are those of `get_many`.
@@ -163,9 +179,13 @@ class Calls:
         options = {"limit": _ITEMS_PAGE_KEYS_COUNT, **options}
         response = await self._call(_page_request(prefix, **options))
         while True:
+            is_first_page = options.get("after") is None
             pairs, options["after"] = encoding.read_pairs(check_success(response).body)
             if options["after"] is None:
-                yield pairs
+                if (first := next(pairs, None)) is not None:
+                    yield chain([first], pairs)
+                elif is_first_page and prefix is not None:
+                    self._scope.log.prefix_is_empty(to_bytes(prefix))
                 return
             request = _page_request(prefix, **options)
             early = await _prefetch(self._caller, request)
@@ -273,7 +293,10 @@ class Calls:
 
         An empty prefix selects every key in the store, including locks, and requires `all_keys=True`. Raises LimitReached.
         """
-        return await self._delete_range(prefix_query(prefix), all_keys)
+        deleted = await self._delete_range(prefix_query(prefix), all_keys)
+        if not deleted:
+            self._scope.log.prefix_is_empty(to_bytes(prefix))
+        return deleted
 
     async def delete_range(self, start: Key, end: Key, *, all_keys: bool = False) -> DeleteResult:
         """Delete the keys in the range [start, end) atomically. An empty `end` means up to the last key.
@@ -319,6 +342,9 @@ class Calls:
         if key is not None and not (prefix is None and start is None and end is None):
             raise ValueError("pass a key, a prefix, or start and end, and only one of these")
         query: list[Pair] = range_query(prefix, start, end) if key is None else [("key", to_bytes(key, "a key"))]
+        if key is not None and to_bytes(key).endswith(b"/"):
+            text = "watch(%r) watches a single key: to watch all keys with that prefix, pass prefix=%r"
+            self._scope.log.warn_once(text, key, key)
         query += [("prev", None)] if previous else []
         timeouts = self._caller.timeouts.deadline_seconds if reconnect_timeout_seconds is None else reconnect_timeout_seconds
         first_revision = None if since is None else to_integer(since, "since")

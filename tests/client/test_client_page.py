@@ -10,7 +10,7 @@ import hraft
 from hraft.client.client import Client
 from hraft.kv.commands import Set
 from tests.client.client_cases import ClientTestCase
-from tests.support.client_examples import examples
+from tests.support.client_examples import examples, no_usage_warnings  # noqa: F401
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "client.md"
 EXAMPLES = examples(PAGE.name)

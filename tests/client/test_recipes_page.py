@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 
 from hraft.client.transactions import Put
 from tests.client.client_cases import ClientTestCase
-from tests.support.client_examples import example
+from tests.support.client_examples import example, no_usage_warnings  # noqa: F401
 
 #: The other examples are programs, which tests/slow/process runs.
 FUNCTIONS = ("register", "run_daily", "run_unless_busy", "lead", "is_allowed")

@@ -19,6 +19,7 @@ from tests.support.real_node import client, node  # noqa: F401
 
 pytestmark = [pytest.mark.slow, pytest.mark.not_in_production(reason="each row empties the store")]
 
+FILL = 'for part in range(12): client.txn(then=[Put(f"u/{part}/{number}", "") for number in range(100)])\n'
 #: In each row, `client` is a BlockingClient, `aio` is an AsyncioClient, and the store has the key `k` with the value `v`.
 RIGHT = [
     'assert client.delete("k") and not client.delete("k")',
@@ -39,6 +40,15 @@ RIGHT = [
     'assert client.once("J", every="1h")(lambda: True)()',
     'run = aio.once("J", "1"); assert await asyncio.create_task(run.__aenter__()); await run.__aexit__(None, None, None)',
     'assert setting(bool, "false") is False and setting(str, "false") == "false" and setting(int | str, "0") == "0"',
+    'lock = client.lock("L"); lock.acquire(); assert lock; lock.release(); assert lock',
+    'election = aio.elect("E"); await election.campaign("me"); assert election; await election.resign()',
+    FILL + 'page = client.get_many("u/", limit=1); assert client.get_many("u/", after=page.next).next',
+    FILL + 'assert len(list(client.items("u/"))) == 1200',
+    'client.watch(prefix="jobs/").close(), client.watch("jobs").close()',
+    'client.put("u/*", ""); assert client.count("u/*") and list(client.items("u/*")) and client.delete_prefix("u/*")',
+    'client.put("u/*", ""); assert not list(client.items("u/*", after="u/*")) + list(client.get_many("u/*", after="u/*"))',
+    'client.put("u/*", "")\nwith client.mirror("u/*") as keys: assert keys',
+    'client.put("web/a", "")\nwith client.mirror("web") as keys: assert keys["/a"] and "b" not in keys and 1 not in keys',
 ]
 ERRORS = [
     ('client.put("k", 1)', "str()"),
@@ -87,6 +97,22 @@ WARNINGS = [
     ('setting(Any, "False")', "as a string"),
     ('setting(bool | str, "off")', "as a string"),
     ('setting(None, "false")', "as a string"),
+    ('for _ in range(3): assert client.lock("L", timeout_seconds=0)', "`acquire`"),
+    ('assert aio.lock("L", limit=2)', "`is not None`"),
+    ('assert client.elect("E")', "`campaign`"),
+    ('assert aio.elect("E")', "`campaign`"),
+    ('with client.lock("L") or None: assert client.lock("L").holder()', "`with`"),
+    ('if lock := client.lock("L"): lock.release()', "`is not None`"),
+    ('await aio.lock("L").acquire(); await aio.lock("L").release()', "keep that object"),
+    (FILL + 'for _ in range(3): assert len(list(client.get_many("u/"))) == 1000', "1000 of 1200 keys: use `items`"),
+    (FILL + 'client.get_many(start="u", end="v")', "`limit=`"),
+    ('for _ in range(3): client.watch("jobs/").close()', "prefix='jobs/'"),
+    ('for _ in range(3): list(client.items("u/*"))', "not a wildcard"),
+    ('await aio.count(b"u/*")', "not a wildcard"),
+    ('client.get_many("u/*")', "not a wildcard"),
+    ('client.delete_prefix("u/*")', "not a wildcard"),
+    ('async with aio.mirror("u/*"): pass', "not a wildcard"),
+    ('client.put("web/a", "")\nwith client.mirror("web") as keys: assert not keys.get("a") and "a" not in keys', "'web/'"),
 ]
 FORGOTTEN_AWAITS = ['aio.put("k", "w")', 'if aio.delete("k"): pass', 'aio.lock("L").acquire()', 'aio.elect("E").campaign("me")']
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from tests.support.paths import ROOT
 
 DOCS = ROOT / "docs"
@@ -19,6 +21,20 @@ def example(page: str, words: str) -> str:
     """Return the one Python example of a page that has these words."""
     [found] = [each for each in examples(page) if words in each]
     return found
+
+
+def usage_warnings(log: str) -> list[str]:
+    """Return the lines of a log in which the client warns of a mistake in the program."""
+    words = "is always true|get_many returned|not reentrant|was not released|not a wildcard|single key|pass the prefix|blocked or"
+    return [line for line in log.splitlines() if re.search(words, line)]
+
+
+@pytest.fixture(autouse=True)
+def no_usage_warnings(caplog, capfd):
+    """Fail each test of the importing module if the test or a child process logs such a warning."""
+    yield
+    logged = [record.getMessage() for record in caplog.get_records("call")]
+    assert usage_warnings("\n".join([*logged, capfd.readouterr().err])) == []
 
 
 COUNTER = examples("client.md")[0]

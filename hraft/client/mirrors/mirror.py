@@ -91,7 +91,15 @@ class KeysHandle(MirrorHandle[Synchronizer], Mapping[str, KeyValue]):
     __hash__ = object.__hash__
 
     def __getitem__(self, name: str) -> KeyValue:
-        return self._slot.begun().content[name]
+        synchronizer = self._slot.begun()
+        try:
+            return synchronizer.content[name]
+        except KeyError:
+            if isinstance(name, str) and f"/{name}" in synchronizer.content:
+                prefix = synchronizer.display_prefix
+                text = "the mirror of %r has no name %r, but it has %r: pass the prefix %r"
+                synchronizer.scope.log.warn_once(text, prefix, name, f"/{name}", f"{prefix}/")
+            raise
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._slot.begun().sorted_content())

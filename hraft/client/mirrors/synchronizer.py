@@ -589,6 +589,8 @@ class Synchronizer:
             self.attempted.set()
         if abandoned is not None:
             abandoned.close()
+        if self.has_read and not had_read and not reading.pairs:
+            self.scope.log.prefix_is_empty(self._prefix)
         if is_other_cluster:
             text = "the mirror of %r has connected to a different cluster, and replaces its content with that cluster's %d keys"
             self.scope.log.write("warning", text, self.display_prefix, len(reading.pairs))

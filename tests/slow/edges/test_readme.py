@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 
-from tests.support.client_examples import example, examples
+from tests.support.client_examples import example, examples, no_usage_warnings, usage_warnings  # noqa: F401
 from tests.support.paths import ROOT
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, ProcessCluster, wait_until
 from tests.support.requirements import needs_program
@@ -107,6 +107,7 @@ def test_readme_programs(hraft_node):
         command = [sys.executable, "-c", PROGRAM]
         done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
         assert (done.returncode, done.stdout) == (0, printed), done.stderr
+        assert [] == usage_warnings(done.stderr)
 
 
 def test_the_home_page_of_the_site_has_the_program_of_the_readme():
@@ -143,6 +144,7 @@ def test_the_page_of_concepts_prints_what_its_comments_show(hraft_node):
     program = "\n".join(examples("concepts.md"))
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=PATIENCE_SECONDS)
     assert re.findall(r"^ *print\(.*  # (.*)$", program, re.MULTILINE) == done.stdout.splitlines(), done.stderr
+    assert [] == usage_warnings(done.stderr)
 
 
 def test_each_block_of_the_page_of_concepts_can_be_pasted_into_a_prompt():

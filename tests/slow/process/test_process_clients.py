@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.client_examples import PROGRAMS, examples
+from tests.support.client_examples import PROGRAMS, examples, no_usage_warnings, usage_warnings  # noqa: F401
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
 
 
@@ -40,6 +40,7 @@ def test_the_program_with_a_watch(hraft_node):
     command = [sys.executable, "-c", ending]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
     assert (done.returncode, done.stdout) == (0, "put b'jobs/1' ready\ndelete b'jobs/1' None\n"), done.stderr
+    assert [] == usage_warnings(done.stderr)
 
 
 @pytest.mark.scenario("C1")
