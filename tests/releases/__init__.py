@@ -6,6 +6,8 @@ From 0.2.0 on, the folder also has the output of `hraft export` in each format, 
 The data of 0.6.0 also has the directory of a node that shut down because of split brain, with its `superseded.json`.
 The data of 0.7.0 also has three directories with `restored.json`: an unused restore, a used one, and one that was superseded.
 So does the data of 0.8.0. That folder also has `lab-data`, which `hraft lab run` wrote in two runs of a single node.
+The data of 0.9.0 has the three directories, too. Its `flags.json` has stored values of feature flags, each with the results that
+`HraftProvider` of that release returned for the users "0" to "63": one digit for each user, where 1 means True.
 
 The tests in `tests/slow/upgrades` use all of them.
 """
@@ -47,6 +49,7 @@ RELEASES = {
     "0.6.0": Release("c3aab49607ff", 2),
     "0.7.0": Release("10bf6a2b0b02", 2),
     "0.8.0": Release("c2f09702fe2d", 2),
+    "0.9.0": Release("573188459327", 2),
 }
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from hraft import AsyncioClient, BlockingMirror
 from hraft.client.mirrors.settings.value_parser import _BOOLEANS
+from tests.releases import FOLDER
 from tests.support.client_examples import DOCS, example
 from tests.support.processes import PATIENCE_SECONDS
 from tests.support.real_node import client, node  # noqa: F401
@@ -84,6 +85,14 @@ def test_a_json_flag_gives_the_results_of_the_library(flags, variants, fields):
         for kind in ("boolean", "string", "integer", "float", "object"):
             expected = outcome(getattr(core, f"resolve_{kind}_value"), *arguments)
             assert expected == outcome(getattr(flags.provider, f"resolve_{kind}_details"), *arguments)
+
+
+def test_stored_flags_select_the_same_users_as_in_an_earlier_release(flags):
+    for value, expected in json.loads((FOLDER / "0.9.0" / "flags.json").read_bytes()).items():
+        flags.put(checkout=value)
+        for default in (False, True):
+            results = [flags.sdk.get_boolean_value("checkout", default, EvaluationContext(str(user))) for user in range(64)]
+            assert expected == "".join(str(int(result)) for result in results), value
 
 
 def test_a_switch_has_the_spellings_of_typed_settings_and_needs_no_user(flags):
