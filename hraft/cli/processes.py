@@ -32,7 +32,7 @@ GRACE_SECONDS = 5.0
 #: The Linux prctl(2) option that makes orphaned descendants children of this process instead of init.
 _PR_SET_CHILD_SUBREAPER = 36
 _HEAD_BYTES = 256
-#: The number of protected processes that a message names.
+#: The number of processes that a message names.
 _NAMED_COUNT = 5
 
 T = TypeVar("T")
@@ -198,10 +198,26 @@ def _outer_sudo(pid: int) -> int | None:
 
 def describe_protected(protected: list[ProtectedProcess]) -> str:
     """Return a message that names the processes that could not be stopped."""
-    names = ", ".join(f"{process.pid} ({process.name})" for process in protected[:_NAMED_COUNT])
-    if len(protected) > _NAMED_COUNT:
-        names += f" and {len(protected) - _NAMED_COUNT} more"
+    names = _list_processes([(process.pid, process.name) for process in protected])
     return f"cannot stop these processes of another user, which are still running: {names}; stop them with `sudo kill`"
+
+
+def describe_living() -> str:
+    """Return the pids and names of the descendants that have not exited, or an empty string if there are none."""
+    living = []
+    for pid in _descendants():
+        with suppress(OSError):
+            name, state, _ = _read_status(pid)
+            if state not in ("Z", "X"):  # A zombie is in the state X while it is being reaped.
+                living.append((pid, name))
+    return _list_processes(living)
+
+
+def _list_processes(found: list[tuple[int, str]]) -> str:
+    names = ", ".join(f"{pid} ({name})" for pid, name in found[:_NAMED_COUNT])
+    if len(found) > _NAMED_COUNT:
+        names += f" and {len(found) - _NAMED_COUNT} more"
+    return names
 
 
 def end_all(process: subprocess.Popen[bytes]) -> None:

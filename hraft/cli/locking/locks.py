@@ -38,6 +38,8 @@ _LOOK_SECONDS = 0.05
 _TERMINATE_PART, _KILL_PART = 1 / 5, 1 / 10
 #: How long the parent of a protected process, such as sudo, has to pass SIGTERM on before the parent gets SIGKILL.
 _RELAY_SECONDS = 0.5
+#: The exit codes with which `timeout` reports that it has killed its command. It does not wait for that command's children.
+_KILLED_CODES = (124, 137)
 #: Python ignores these signals from startup. They are reset to their default action for the child process, which would otherwise
 #: ignore them too.
 _IGNORED_BY_PYTHON = tuple(getattr(signal, name) for name in ("SIGPIPE", "SIGXFSZ") if hasattr(signal, name))
@@ -69,7 +71,7 @@ class Child:
         """Start the command. Raises OSError if it cannot be executed.
 
         `ttl_seconds` is the full lifetime of the lease, and `remaining_seconds()` returns how much longer it is certainly valid.
-        `warn` is called with a message about processes that cannot be stopped.
+        `warn` is called with a message about processes that cannot be stopped, or that a failed command leaves behind.
         """
         #: Whether the command was terminated because the lock was lost, or its lease was about to expire.
         self.is_lost = False
@@ -217,11 +219,22 @@ class Child:
             # The lease may have expired unnoticed, because this process was suspended and its timers have not fired yet. Treat
             # the lock as lost, because the command may have run without it.
             self.lose()
+        elif self._kill_at_seconds is not None:
+            pass  # The processes are already being terminated, and `_look` waits for them.
+        elif self._code in _KILLED_CODES:
+            self._report_remaining("it counts as killed, so hraft is stopping its remaining processes")
+            self.terminate()
         elif code < 0:
             # The command was killed by a signal and could not clean up, so terminate its remaining child processes.
             self.terminate()
-        elif self._kill_at_seconds is None:
+        else:
+            if code != 0:
+                self._report_remaining("its remaining processes continue without the lock")
             self._finish(self._code)
+
+    def _report_remaining(self, consequence: str) -> None:
+        if names := processes.describe_living():
+            self._warn(f"the command has ended with exit code {self._code}; {consequence}: {names}")
 
     def _finish(self, code: int) -> None:
         self._cancel_timer()
@@ -366,7 +379,12 @@ def lock(
     When hraft receives a signal such as SIGTERM, the command gets SIGTERM, and SIGKILL 5 s later. If the cluster does not
     respond, the command gets SIGTERM when a fifth of --ttl is left, and SIGKILL when a tenth is left. If the lock was taken away,
     for example with --break, or if Ctrl-Z has suspended hraft for more than --ttl, the command is killed at once. Child processes
-    are only stopped on Linux. They are left running if the command ends by itself while the lock is held.
+    are only stopped on Linux.
+
+    A command counts as killed if a signal ends it, or if it exits with 124 or 137, as `timeout` does. On Linux, hraft then stops
+    the command's remaining processes, including daemons, before it releases the lock. After any other exit code, they are left
+    running, and hraft names them unless the code is 0. To limit the time of a job, put `timeout` around the whole COMMAND,
+    without --foreground: `hraft lock NAME -- timeout 1h ./job`.
 
     hraft may not signal a process of another user, such as a job under `sudo`. So `sudo` always gets SIGTERM first, and passes it
     on to the job. If the job or one of its child processes continues, hraft prints a warning at once, and waits for it to end.

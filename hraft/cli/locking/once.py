@@ -45,6 +45,9 @@ def once(
     already; otherwise it is the same as for `hraft lock`. The environment variable HRAFT_PERIOD contains the period, and
     HRAFT_FENCE the fencing token.
 
+    COMMAND counts as killed if a signal ends it, or if it exits with 124 or 137, as `timeout` does. On Linux, hraft then stops
+    its remaining processes before another machine takes over. `hraft lock --help` has the details.
+
     With --every, the period is the start of the current interval according to this machine's clock, such as
     `2027-03-01T00:00:00Z`. Days begin at midnight UTC, and weeks on Monday. For months, pass `--period "$(date -u +%Y-%m)"`.
     For numbered weeks, use the format `%G-%V`, because `%Y-%V` can name the last week of a year in January.
