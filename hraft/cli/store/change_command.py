@@ -11,7 +11,8 @@ import math
 import os
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Callable, Mapping, Sequence
 from threading import TIMEOUT_MAX, Condition, Thread
 
 import click
@@ -26,6 +27,8 @@ from hraft.client.results import Change, Event
 _VARIABLES = _KEY, _VALUE, _TYPE, _REVISION = tuple(f"HRAFT_CHANGE_{name}" for name in ("KEY", "VALUE", "TYPE", "REVISION"))
 #: The main thread wakes up at this interval, because on Windows, Ctrl-C does not interrupt a wait for another thread.
 _WAKE_SECONDS = 1.0
+#: A warning is printed if a change has waited this long for one run of the command.
+_DELAY_SECONDS = 10
 
 
 def run_for_changes(
@@ -52,12 +55,18 @@ def run_for_changes(
     def changed(change: Change) -> None:
         runs.add([event for event in change.events if key in (None, event.key)])
 
+    # `hraft watch` has printed its own hint about a trailing "*" or "/". The client warns of each mistake once, in words that are
+    # meant for Python programs. So `follow` and `replay` trigger that warning before they turn on the client's log.
+
     async def follow(client: Client) -> None:
+        session.caller.log.prefix_is_empty(key or prefix or b"")
+        session.caller.log.is_enabled = not session.printing.is_json
         start_seconds = math.inf if changes_limit is None else session.timeout_seconds
         async with client.mirror(key or prefix or b"", on_change=changed, start_timeout_seconds=start_seconds) as mirror:
             if is_reload:
                 runs.reload()
             while not runs.wait_for_limit(_WAKE_SECONDS):
+                runs.report_delay(time.monotonic(), session.warn)
                 # Exit if the cluster rejects the credentials or denies access. The mirror would retry for ever, although it has
                 # found no better credentials in the password or token file.
                 if isinstance(refusal := mirror._slot.synchronizer.refusal, (LoginNeeded, Forbidden)):
@@ -65,14 +74,15 @@ def run_for_changes(
 
     async def replay(client: Client) -> None:
         # --since uses a plain watch, because a mirror cannot start at a past revision.
-        async with client.watch(key, prefix=prefix, since=since, reconnect_timeout_seconds=math.inf) as changes:
+        watch = client.watch(key, prefix=prefix, since=since, reconnect_timeout_seconds=math.inf)
+        session.caller.log.is_enabled = not session.printing.is_json
+        async with watch as changes:
             async for change in changes:
                 changed(change)
                 if runs.wait_for_limit(0):
                     return
 
     async def body(client: Client) -> int:
-        session.caller.log.is_enabled = not session.printing.is_json
         logger, handler = logging.getLogger("hraft"), _StderrLogHandler()
         logger.setLevel(logging.INFO)
         logger.addHandler(handler)
@@ -110,6 +120,9 @@ class ChangeCommand:
         #: The queued runs, oldest first: the latest event of each key. `reload` queues its run as the entry `None: None`.
         self._waiting: dict[bytes | None, Event | None] = {}
         self._is_finished = self._is_stopped = False
+        #: When `report_delay` first found a change that waits for the current run.
+        self._delayed_since_seconds: float | None = None
+        self._is_delay_reported = False
         self._changed = Condition()
         self._process: subprocess.Popen[bytes] | None = None
         self._thread = Thread(target=self._run, daemon=True)
@@ -140,6 +153,21 @@ class ChangeCommand:
         with self._changed:
             return self._changed.wait_for(lambda: not self._changes_left, timeout_seconds)
 
+    def report_delay(self, now_seconds: float, warn: Callable[[str], None]) -> None:
+        """Warn, at most once, if a change has waited long for the running command. Call this regularly."""
+        with self._changed:
+            if self._is_delay_reported or not self._waiting:
+                return
+            if self._delayed_since_seconds is None:
+                self._delayed_since_seconds = now_seconds
+            if now_seconds - self._delayed_since_seconds < _DELAY_SECONDS:
+                return
+            self._is_delay_reported = True
+        warn(
+            f"a change has waited {_DELAY_SECONDS} s for {self._command[0]!r} to exit; hraft does not restart a running command, "
+            "so for a server, pass a command that reloads it, such as `systemctl reload NAME`"
+        )
+
     def finish(self) -> int:
         """Wait until all queued runs have finished, and return `exit_code`."""
         with self._changed:
@@ -164,6 +192,7 @@ class ChangeCommand:
                 if self._is_stopped or not self._waiting:
                     return
                 event = self._waiting.pop(next(iter(self._waiting)))
+                self._delayed_since_seconds = None
                 value = b"" if event is None or event.record is None else event.record.value
                 cause = "" if event is None else f" for {shown(event.key)}"
                 try:

@@ -204,6 +204,9 @@ def delete(
         session.printing.line(f"{deleted_count} deleted")
     if not deleted_count and not session.printing.is_json and any(key.endswith("/") for key in keys):
         click.echo("hraft: no such key exists; to delete all keys that begin with it, use --prefix", err=True)
+    # For a pattern such as `a/*/cache`, the suggested command would delete more keys than the user means.
+    if not deleted_count and prefix and "*" not in prefix.rstrip("*"):
+        hint_at_prefix(session, prefix, "del --prefix")
     sys.exit(0 if deleted_count else NO)
 
 
@@ -298,7 +301,11 @@ def watch(
     --since, which can time out. If the cluster is restored from a backup, the watch runs the command for each key that the
     restore has changed; with --since, the watch fails instead.
 
-    If the command fails, the watch continues, and does not run the command again until the next change.
+    If the command fails, the watch continues, and does not run the command again until the next change. The watch waits only
+    for the command itself. So child processes that outlive the command, as after `timeout`, can overlap with the next run. To
+    have them stopped after `timeout` on Linux, use the command `hraft lock NAME -- timeout 1h ./job`.
+
+    The watch never restarts a running command. So COMMAND must not be a server, but a command that reloads the server and exits.
 
     SIGTERM and Ctrl-C end the watch, and also stop a running command and, on Linux, its
     children. Processes that are still running after 5 seconds get SIGKILL. In a systemd unit, set `SuccessExitStatus=143`, which

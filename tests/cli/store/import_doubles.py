@@ -4,6 +4,7 @@ import json
 from random import Random
 
 from hraft.client.calls import Calls
+from hraft.client.routing.event_log import EventLog
 from hraft.client.routing.scope import Scope
 from hraft.client.wire.messages import Response
 from tests.cli.cli_doubles import run
@@ -17,7 +18,9 @@ class Node(Calls):
     """
 
     def __init__(self, who="admin"):
-        self.scope = Scope(Random(0), None)  # Of a driver, it only needs `random`.
+        log = EventLog(lambda: 0.0)
+        log.is_enabled = False  # `Session` turns the log off, too.
+        self.scope = Scope(Random(0), log)  # Of a driver, it only needs `random`.
         super().__init__(self, None)
         self.site = GuardedSite()
         self.who = who
@@ -34,9 +37,9 @@ class Node(Calls):
             raise event
         event()
         # Small pages, which the node sends at once.
-        target = (
-            f"{request.path}?{request.query}{'&limit=10' if request.path == '/v1/kv' and 'limit=' not in request.query else ''}"
-        )
+        target = f"{request.path}?{request.query}"
+        if (request.method, request.path) == ("GET", "/v1/kv") and "limit=" not in request.query:
+            target += "&limit=10"
         reply = self.site.ask(request.method, target, request.body, Authorization=EVERYBODY[self.who])
         return Response("http://a:1", reply.status, reply.headers, reply.body)
 

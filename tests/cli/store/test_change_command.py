@@ -12,6 +12,7 @@ import pytest
 
 from hraft.cli.store.change_command import ChangeCommand
 from hraft.client.results import Change, Event, KeyValue
+from hraft.client.routing.event_log import EventLog
 from tests.cli.cli_doubles import DoubleClient, run
 from tests.support.requirements import needs_posix
 
@@ -41,7 +42,7 @@ def mirrored(*changes: Change) -> SimpleNamespace:
             on_change(change)
         yield SimpleNamespace(_refusal=None)
 
-    return SimpleNamespace(mirror=mirror, _caller=SimpleNamespace(log=SimpleNamespace()))
+    return SimpleNamespace(mirror=mirror, _caller=SimpleNamespace(log=EventLog(lambda: 0.0)))
 
 
 def told(path: Path) -> list[list[bytes | None]]:
@@ -129,3 +130,22 @@ def test_revisions_during_a_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 def test_wrong_usage(words: tuple[str, ...]) -> None:
     """It is refused before the first request."""
     assert 2 == run(DoubleClient(), "watch", *words)[0].exit_code
+
+
+@needs_posix
+def test_a_change_that_waits_long_for_the_running_command_is_reported_once(tmp_path: Path) -> None:
+    gate, warnings = tmp_path / "gate", []
+    os.mkfifo(gate)
+    runs = ChangeCommand(("sh", "-c", 'if test -e "$0"; then cat "$0"; rm "$0"; fi', str(gate)), is_reload=True)
+    runs.reload()
+
+    def count_at(seconds):
+        runs.report_delay(seconds, warnings.append)
+        return len(warnings)
+
+    with gate.open("w"):  # The command is running.
+        assert [0, 0] == [count_at(0), count_at(100)]
+        runs.add([event(b"a", b"1")])
+        assert [0, 0, 1, 1] == [count_at(101), count_at(110), count_at(111), count_at(500)]
+    assert 0 == runs.finish()
+    assert "does not restart" in warnings[0]

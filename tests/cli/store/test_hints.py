@@ -132,3 +132,20 @@ def test_patterns_and_folders_get_a_hint_about_prefixes(line):
 @pytest.mark.parametrize("line", ["watch cfg", "watch --prefix cfg/", "ls a*"])
 def test_commands_that_work_get_no_hint(line):
     assert "" == run(DoubleClient(watch=[], items=[PAIR]), *line.split())[0].stderr
+
+
+@pytest.mark.parametrize("options", [(), ("--in-parts",)])
+def test_deleting_a_pattern_gets_a_hint_unless_keys_begin_with_it(options):
+    node = Node("writer")
+    node.set({"p/a": "1", "p/*": "1"})
+    words = ("del", "--prefix", "p/*", *options)
+    assert "wildcard" not in run(node, *words)[0].stderr
+    result, _ = run(node, *words)
+    assert 1 == result.exit_code
+    assert result.stderr.endswith("* is not a wildcard; for all keys with a prefix, use: hraft del --prefix p/\n")
+    assert "" == run(node, *words, is_json=True)[0].stderr
+
+
+def test_no_hint_suggests_deleting_more_keys_than_the_pattern_means():
+    result, _ = run(Node("writer"), "del", "--prefix", "p/*/cache/*")
+    assert (1, "") == (result.exit_code, result.stderr)
