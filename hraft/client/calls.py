@@ -393,9 +393,8 @@ class Calls:
     async def _sent(self, request: Request, within_seconds: float | None = None) -> Response:
         deadline = self._deadline(within_seconds)
         if self._new_watches:
-            watches = list(self._new_watches)
-            for watch in watches:
-                await watch.mark_before_write(deadline, self._scope, watches)
+            for watch in list(self._new_watches):
+                await watch.mark_before_write(deadline, self._scope, self._new_watches)
                 # A watch that has not connected stays, because its `with` block would discard the recorded revision.
                 if watch.revision is not None or watch.marked_revision is None or watch.is_closed:
                     self._new_watches.pop(watch, None)
