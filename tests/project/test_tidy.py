@@ -34,7 +34,7 @@ OWN_THREADS = (
 BANNED_CALLS = {
     # The storage runs in worker threads, and waits there for a file descriptor.
     "time.sleep": (*REAL_PROCESSES, *OWN_THREADS, "tests/release/chaos", "hraft/storage/files.py"),
-    "time.time": REAL_PROCESSES,
+    "time.time": (*REAL_PROCESSES, "hraft/client/drivers/interface.py"),
     "random.random": (),
     "random.randint": (),
     "random.choice": ("tests/release/chaos", "tests/release/fuzz"),

@@ -11,7 +11,6 @@ import asyncio
 import random
 import ssl
 import sys
-import time
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -46,6 +45,7 @@ from hraft.client.drivers.interface import (
     monotonic_seconds,
     reason_of,
     response_timeout,
+    wall_clock_seconds,
 )
 from hraft.client.drivers.tls import TlsFiles
 
@@ -124,7 +124,7 @@ class AsyncioDriver:
         self._reading: set[_ResponseStream] = set()
 
     seconds = staticmethod(monotonic_seconds)
-    wall_seconds = staticmethod(time.time)
+    wall_seconds = staticmethod(wall_clock_seconds)
 
     def random(self) -> float:
         return self._chance.random()
@@ -338,10 +338,13 @@ class _Request(aiohttp.ClientRequest):
     def connection_key(self) -> Any:
         """The key under which aiohttp looks for an idle connection to reuse.
 
-        A request with the `OWN_CONNECTION` header gets a different key, so it finds no idle connection and opens a new one.
+        A request with the `OWN_CONNECTION` header gets a different key, so it finds no idle connection and opens a new one. If
+        aiohttp has changed its undocumented key, the request takes an idle connection, which only costs a later handshake.
         """
         key = super().connection_key
-        return key._replace(proxy_headers_hash=0) if self.headers.get(OWN_CONNECTION[0]) == OWN_CONNECTION[1] else key
+        if self.headers.get(OWN_CONNECTION[0]) == OWN_CONNECTION[1] and hasattr(key, "proxy_headers_hash"):
+            return key._replace(proxy_headers_hash=0)
+        return key
 
 
 class _Connector(aiohttp.TCPConnector):

@@ -31,7 +31,6 @@ import socket
 import ssl
 import sys
 import threading
-import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
@@ -69,6 +68,7 @@ from hraft.client.drivers.interface import (
     reason_of,
     reraise_unless,
     response_timeout,
+    wall_clock_seconds,
 )
 from hraft.client.drivers.tls import TlsFiles
 from hraft.client.drivers.uwsgi import are_threads_forbidden, forbidding_threads
@@ -200,7 +200,7 @@ class BlockingDriver:
 
     seconds = staticmethod(monotonic_seconds)
 
-    wall_seconds = staticmethod(time.time)
+    wall_seconds = staticmethod(wall_clock_seconds)
 
     def random(self) -> float:
         return self._chance.random()

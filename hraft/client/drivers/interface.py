@@ -44,6 +44,11 @@ monotonic_seconds: Callable[[], float] = (
 )
 
 
+def wall_clock_seconds() -> float:
+    """Return `time.time()`. The function is looked up at each call, because test tools such as freezegun replace it."""
+    return time.time()
+
+
 class NoResponse(ClientError):
     """A request did not get a complete response.
 

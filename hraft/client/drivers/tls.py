@@ -7,7 +7,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import NamedTuple
+from functools import partial
 
 from hraft.client.drivers.forks import delaying_forks
 from hraft.errors import CertificateUnusable
@@ -24,15 +24,39 @@ LABELS = ("cert", "key", "cacert")
 _HAS_SLOW_DEFAULT_CURVE = ssl.OPENSSL_VERSION.startswith("OpenSSL 3.0.")
 
 
-class SslContexts(NamedTuple):
+class SslContexts:
     """Two SSL contexts that differ only in their ALPN list, which `ssl` cannot set for a single connection.
 
-    They are created together, because the program may be unable to read the files later, for example after it has dropped its
-    privileges. `Driver.send` explains which connections are urgent.
+    `Driver.send` explains which connections are urgent. Contexts from the program's own files are created together, because the
+    program may be unable to open files later, for example after it has dropped its privileges. Without such files, the urgent
+    context is created at its first use, because loading the system's authorities takes up to a tenth of a second.
     """
 
-    ordinary: ssl.SSLContext
-    urgent: ssl.SSLContext
+    def __init__(self, authorities: str, chain: list[str], key: str, has_one_curve: bool) -> None:
+        self._create = partial(_context, authorities, chain, key, has_one_curve)
+        self.ordinary = self._create()
+        self._certificate_counts = self.ordinary.cert_store_stats()
+        self._urgent = self._create_urgent() if authorities or chain else None
+
+    @property
+    def urgent(self) -> ssl.SSLContext:
+        if self._urgent is None:
+            with delaying_forks():
+                self._urgent = self._create_urgent()
+        return self._urgent
+
+    @property
+    def has_connected(self) -> bool:
+        """Whether a handshake has succeeded with either context."""
+        return any(context.session_stats()["connect_good"] for context in (self.ordinary, self._urgent) if context is not None)
+
+    def _create_urgent(self) -> ssl.SSLContext:
+        context = self._create()
+        # OpenSSL reports no error if it can no longer read the system's authorities.
+        if context.cert_store_stats() != self._certificate_counts:
+            return self.ordinary
+        context.set_alpn_protocols(URGENT_PROTOCOLS)
+        return context
 
 
 class TlsFiles:
@@ -71,11 +95,7 @@ class TlsFiles:
         if self._loaded is None or self._loaded[0] != stamps:
             try:
                 with delaying_forks():
-                    contexts = self._load()
-                    if has_one_curve:
-                        for context in contexts:
-                            context.set_ecdh_curve("prime256v1")
-                    self._loaded = stamps, contexts
+                    self._loaded = stamps, self._load(has_one_curve)
             except CertificateUnusable:
                 if self._loaded is None:
                     raise
@@ -92,14 +112,14 @@ class TlsFiles:
         # Some servers reject a curve by closing the connection without a TLS alert. But a busy node also closes connections, so
         # the curve is not blamed if either context has already completed a handshake.
         if isinstance(error, ConnectionResetError | ssl.SSLEOFError):
-            if any(context.session_stats()["connect_good"] for context in contexts):
+            if contexts.has_connected:
                 return False
         elif not isinstance(error, ssl.SSLError):
             return False
         self._has_one_curve = False
         return contexts is not self.contexts()
 
-    def _load(self, wall_clock: Callable[[], float] = time.time) -> SslContexts:
+    def _load(self, has_one_curve: bool, wall_clock: Callable[[], float] = time.time) -> SslContexts:
         chain: list[str] = []
         authorities = key = ""
         try:
@@ -107,7 +127,7 @@ class TlsFiles:
                 authorities = "".join(certificates_in(_read(self.cacert)))
             if self.cert is not None and self.key is not None:
                 chain, key = certificates_in(_read(self.cert)), key_in(_read(self.key))
-            return _contexts(authorities, chain, key)
+            return SslContexts(authorities, chain, key, has_one_curve)
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError.
             unusable = CertificateUnusable(f"cacert {self.cacert}, cert {self.cert}, key {self.key}: {error}")
             if first_missing(("cryptography", "OpenSSL", "service_identity")):  # They are optional in `hraft-client`.
@@ -121,7 +141,7 @@ class TlsFiles:
             found = load(CertificateFiles(self.cert, self.key, self.cacert, LABELS), (), wall_clock())
             ordered = [each.public_bytes(Encoding.PEM).decode() for each in found.chain]
             try:
-                return _contexts(authorities, ordered, key)
+                return SslContexts(authorities, ordered, key, has_one_curve)
             except OSError:
                 raise unusable from error
 
@@ -131,18 +151,14 @@ def _read(path: str) -> bytes:
         return file.read(PEM_FILE_BYTES + 1)
 
 
-def _contexts(authorities: str, chain: list[str], key: str) -> SslContexts:
-    contexts = SslContexts(_context(authorities, chain, key), _context(authorities, chain, key))
-    contexts.urgent.set_alpn_protocols(URGENT_PROTOCOLS)
-    return contexts
-
-
-def _context(authorities: str, chain: list[str], key: str) -> ssl.SSLContext:
+def _context(authorities: str, chain: list[str], key: str, has_one_curve: bool) -> ssl.SSLContext:
     context = ssl.create_default_context(cadata=authorities or None)
     # The default flags differ between Python versions. With these flags, the client accepts the same certificates as the nodes
     # and curl do.
     context.verify_flags &= ~ssl.VerifyFlags.VERIFY_X509_STRICT
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
+    if has_one_curve:
+        context.set_ecdh_curve("prime256v1")
     if chain:
         with _file("".join((*chain, key))) as path:
             context.load_cert_chain(path)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -22,7 +21,6 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.python.threadable import isInIOThread
 from twisted.web import client as web
-from twisted.web._newclient import ParseError
 from twisted.web.http import PotentialDataLoss
 from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgentEndpointFactory, IBodyProducer, IResponse
@@ -53,6 +51,7 @@ from hraft.client.drivers.interface import (
     monotonic_seconds,
     reraise_unless,
     response_timeout,
+    wall_clock_seconds,
 )
 from hraft.client.drivers.tls import LABELS, TlsFiles
 from hraft.errors import HandshakeFailed
@@ -85,7 +84,7 @@ class _Pool(web.HTTPConnectionPool):
 
     def getConnection(self, key: object, endpoint: IStreamClientEndpoint) -> Any:
         key = (key, OWN_CONNECTION) if self.is_bypassed else key
-        if idle := self._connections.get(key):
+        if idle := getattr(self, "_connections", {}).get(key):
             idle.insert(0, idle.pop())
         if self.is_urgent and isinstance(endpoint, SecuredEndpoint):
             endpoint.protocols = URGENT_PROTOCOLS
@@ -138,7 +137,7 @@ class TwistedDriver:
 
     is_blocking = False
     disk: Disk = RealDisk()
-    wall_seconds = staticmethod(time.time)
+    wall_seconds = staticmethod(wall_clock_seconds)
 
     def __init__(
         self,
@@ -298,7 +297,8 @@ class TwistedDriver:
     def close_idle_connections(self, url: str | None = None) -> None:
         if (pool := self._pool) is None:
             return
-        if url is None:
+        # Without these private names of Twisted, the pool can only close all its idle connections.
+        if url is None or not (hasattr(pool, "_connections") and hasattr(pool, "_timeouts")):
             pool.closeCachedConnections()
             return
         uri = web.URI.fromBytes(url.encode("ascii"))
@@ -376,7 +376,7 @@ def _describe(error: BaseException | None) -> str:
         return UNKNOWN_HOST
     if isinstance(error, network.ConnectionDone | network.ConnectionLost):
         return CLOSED_BY_NODE
-    if isinstance(error, ParseError):
+    if any(kind.__name__ == "ParseError" for kind in type(error).__mro__):  # Only a private module exports this class.
         return NOT_HTTP
     return explain_error(error)
 

@@ -34,9 +34,11 @@ from hraft import (
     Unavailable,
 )
 from hraft.client.client import Client
+from hraft.client.drivers.asyncio import AsyncioDriver
 from hraft.client.drivers.blocking import BlockingDriver, run
 from hraft.client.drivers.interface import ResponseLost
 from hraft.client.drivers.tls import TlsFiles
+from hraft.client.drivers.twisted import TwistedDriver
 from hraft.client.errors import Closed
 from tests.support import real_node
 from tests.support.ports import free_ports
@@ -585,3 +587,45 @@ def test_a_cancellation_that_arrives_with_the_result() -> None:
     with ThreadPoolExecutor(1) as thread:
         for steps_count in range(5):
             thread.submit(asyncio.run, cancel_after(steps_count)).result()
+
+
+@pytest.mark.parametrize("kind", [AsyncioDriver, BlockingDriver, TwistedDriver])
+def test_periods_follow_a_wall_clock_that_a_test_has_replaced(kind, monkeypatch):
+    monkeypatch.setattr(time, "time", lambda: 86_400.0)
+    assert 86_400.0 == kind.wall_seconds()
+
+
+#: Renames a private name in the source of a library while the library is imported, and then follows a key.
+RENAMING_PROGRAM = """
+import asyncio, re, sys
+from importlib.machinery import SourceFileLoader
+
+endpoint, library, name = sys.argv[1:]
+get_code = SourceFileLoader.get_code
+
+def renaming(self, module):
+    if module.startswith(library) and name in (source := self.get_source(module)):
+        return compile(re.sub(rf"\\b{name}\\b", "renamed", source), self.path, "exec")
+    return get_code(self, module)
+
+SourceFileLoader.get_code = renaming
+import hraft
+
+async def follow(client):
+    async with client, client.watch("renamed") as watch:
+        await client.put("renamed", "1")
+        client._scope.driver.close_idle_connections(endpoint)
+        print((await anext(watch)).events[0].record.text)
+
+if library == "aiohttp":
+    asyncio.run(follow(hraft.AsyncioClient(endpoint)))
+else:
+    from twisted.internet.task import react
+    react(lambda reactor: follow(hraft.TwistedClient(endpoint)))
+"""
+
+
+@pytest.mark.parametrize("name", ["aiohttp proxy_headers_hash", "twisted.web _connections", "twisted.web ParseError"])
+def test_a_client_works_after_a_library_has_renamed_a_private_name(endpoint, name):
+    ended = subprocess.run([sys.executable, "-c", RENAMING_PROGRAM, endpoint, *name.split()], capture_output=True, text=True)
+    assert ("1\n", "") == (ended.stdout, ended.stderr)
