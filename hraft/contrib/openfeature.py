@@ -107,7 +107,7 @@ class HraftProvider(AbstractProvider):
         super().__init__()
         self._prefix = prefix.decode() if isinstance(prefix, bytes) else prefix
         self._flags: dict[str, _Flag] = {}
-        self._is_stale = self._has_warned_of_prefix = False
+        self._is_stale = False
         #: The mirror cannot be stale before this time. Reading its age would cost as much as the rest of a check.
         self._fresh_until = -inf
         self._on_change = options.pop("on_change", None)
@@ -168,7 +168,6 @@ class HraftProvider(AbstractProvider):
         try:
             value = mirror[name].value
         except KeyError:
-            self._check_prefix(mirror, name)
             raise FlagNotFoundError(f"there is no key {self._prefix + name!r}") from None
         except HraftError as error:
             raise ProviderNotReadyError(str(error)) from error
@@ -202,11 +201,6 @@ class HraftProvider(AbstractProvider):
             self.emit_provider_stale(ProviderEventDetails(message=message))
         elif was_stale and not self._is_stale:
             self.emit_provider_ready(ProviderEventDetails())
-
-    def _check_prefix(self, mirror: BlockingMirror, missing_name: str) -> None:
-        if not self._has_warned_of_prefix and f"/{missing_name}" in mirror:
-            self._has_warned_of_prefix = True
-            _log.warning("the flag %r was not found: pass the prefix %r to HraftProvider", missing_name, f"{self._prefix}/")
 
     def _changed(self, change: Change) -> object:
         names = set()
