@@ -121,3 +121,28 @@ def test_the_example_of_the_manual(cluster):
         cluster, environment, "--master", "--die-on-term", "--processes=4", "--enable-threads", "--module=app:app"
     ) as request:
         assert {"page_size": 7} == request()
+
+
+POLLING_APPLICATION = """
+import uwsgi
+from hraft import BlockingClient
+
+uwsgi.has_threads = 0  # Since 2.0.27, uWSGI has no option that turns threads off.
+settings = BlockingClient(deadline_seconds=5).mirror("web/")
+
+def application(environment, start_response):
+    start_response("200 OK", [])
+    return [settings["size"].value]
+"""
+
+
+def test_a_mirror_without_threads_fails_over_from_its_only_endpoint(cluster):
+    endpoint, *_ = cluster.start(3)
+    cluster.write("web/size", "30")
+    (cluster.folder / "polling.py").write_text(POLLING_APPLICATION)
+    environment = {**cluster.environment, "HRAFT_ENDPOINTS": f"http://{endpoint.http_address}"}
+    with serving(cluster, environment, "--master", "--die-on-term", "--need-app", "--module=polling") as request:
+        assert 30 == request()
+        endpoint.kill()
+        cluster.write("web/size", "50")
+        wait_until(lambda: request() == 50, "the new size")

@@ -56,7 +56,8 @@ class _Driver(SimulatedDriver):
 class Program:
     """It has a mirror, a key with a lease, and perhaps a lock of its own, and makes a call about every ten seconds."""
 
-    def __init__(self, fleet, name, has_lock):
+    def __init__(self, fleet, name, has_lock, endpoints):
+        self._endpoints = endpoints
         self.name, self._fleet, self._has_lock = name, fleet, has_lock
         self.driver = _Driver(fleet.servers, EventLoop(fleet.world.clock, fleet.crashes.append), name)
         self.has_started = False
@@ -68,7 +69,7 @@ class Program:
 
     async def run(self, delay_seconds):
         await asyncio.sleep(delay_seconds)
-        client = SimulatedClient(self.driver, self._fleet.endpoints)
+        client = SimulatedClient(self.driver, self._endpoints)
         try:
             async with AsyncExitStack() as stack:
                 mirror = await stack.enter_async_context(client.mirror("settings/", on_change=self._changed))
@@ -139,10 +140,13 @@ class Fleet:
             program.kill()
         self._loop.close()
 
-    def start(self, count, within_seconds):
+    def start(self, count, within_seconds, has_one_endpoint=False):
         """Return new programs, which start at even intervals."""
-        programs = [Program(self, f"program{len(self.programs) + number}", number % 6 == 0) for number in range(count)]
-        for number, program in enumerate(programs):
+        programs = []
+        for number in range(count):
+            endpoints = self.endpoints[number % 3] if has_one_endpoint else self.endpoints
+            program = Program(self, f"program{len(self.programs) + number}", number % 6 == 0, endpoints)
+            programs.append(program)
             program.driver.loop.spawn(program.run(within_seconds * number / count))
         self.programs += programs
         return programs

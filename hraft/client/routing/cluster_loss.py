@@ -12,8 +12,8 @@ from behind a load balancer, and their timeouts could then add up to more than t
 If the client cannot start a thread, the calling thread asks the nodes one after another. The call may then exceed its deadline,
 because a check that ended at a short deadline would never find that unresponsive nodes are lost.
 
-The check takes up to a second, and calls with a shorter deadline fail until it has finished. Without threads, it takes a second
-for each unresponsive node.
+The check takes up to a second, or up to five seconds if the recent responses were slow. Calls with a shorter deadline fail until
+the check has finished. Without threads, it takes that time for each unresponsive node.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class ClusterLoss:
     """Checks whether a client's cluster is gone. Thread-safe: at worst, two threads start the same check."""
 
     def __init__(self, scope: Scope, endpoints: EndpointList, discover: Callable[[str], Awaitable[Response]]) -> None:
-        """`discover(url)` must request /v1/discovery from `url`, with a timeout of CLIENT_MEMBER_CHECK_SECONDS."""
+        """`discover(url)` must request /v1/discovery from `url`, with a timeout of at least CLIENT_MEMBER_CHECK_SECONDS."""
         self._scope = scope
         self._endpoints = endpoints
         self._discover = discover

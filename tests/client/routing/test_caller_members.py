@@ -6,7 +6,7 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import deferLater
 
 from hraft.client.credentials import Credentials
-from hraft.client.drivers.interface import NotSent
+from hraft.client.drivers.interface import NoThread, NotSent
 from hraft.client.errors import ClientError, LoginNeeded, Unavailable
 from hraft.client.routing.endpoints import EndpointList
 from tests.client.client_cases import ClientTestCase, client_on
@@ -120,6 +120,71 @@ class MemberTests(ClientTestCase):
         self.assertNotIn("livez", abandoned)
         watch.close()
         self.failureResultOf(change)
+
+    def test_a_lock_survives_the_failover_to_members_that_need_more_than_a_second(self):
+        def delayed(method, uri, *rest, **options):
+            if uri.decode().startswith(self.nodes[0]):
+                return respond(method, uri, *rest, **options)
+            return deferLater(self.cluster.clock, 1.5, respond, method, uri, *rest, **options)
+
+        lock = self.client.lock("x", ttl_seconds=15)
+        self.done(lock.acquire())
+        respond, self.cluster.request = self.cluster.request, delayed
+        self.fail_over()
+        for _ in range(5):
+            self.assertIsNone(self.done(self.client.get("a"), 5.0))
+        self.assertTrue(lock.is_held)
+
+    def test_a_lock_survives_member_checks_whose_packets_are_lost(self):
+        lock = self.client.lock("x", ttl_seconds=15)
+        self.done(lock.acquire())
+        self.fail_over()
+        self.cluster.stopped.update(self.nodes[1:])
+        self.cluster.advance(6.0)
+        self.cluster.stopped.clear()
+        self.cluster.advance(30.0)
+        self.assertTrue(lock.is_held)
+
+    def forbid_threads(self):
+        """Give the client the conditions of a polling mirror. Return the list of its log messages."""
+
+        def refuse(*arguments):
+            raise NoThread
+
+        self.client, logged = client_on(self.cluster, self.nodes[0], deadline_seconds=1.0), []
+        self.client._scope.driver.start = refuse
+        self.client._scope.log.write = lambda level, text, *values: logged.append(text % values)
+        self.done(self.client.get("a"))
+        return logged
+
+    def get_within_a_second(self):
+        reading = self.begin(self.client.get("a"))
+        self.cluster.advance(1.0, step=0.01)
+        return reading
+
+    def test_a_client_without_threads_leaves_an_endpoint_that_is_down(self):
+        self.forbid_threads()
+        self.fail_over()
+        self.assertIsNone(self.successResultOf(self.get_within_a_second()))
+
+    def test_a_client_without_threads_leaves_an_unresponsive_endpoint(self):
+        self.forbid_threads()
+        self.cluster.stopped.add(self.nodes[0])
+        self.cluster.leader = 1
+        self.assertIsNone(self.successResultOf(self.get_within_a_second()))
+
+    def test_a_client_without_threads_keeps_its_deadline_and_logs_unreachable_members(self):
+        logged = self.forbid_threads()
+        self.fail_over()
+        self.cluster.stopped.update(self.nodes[1:])
+        self.failureResultOf(self.get_within_a_second(), Unavailable)
+        self.assertIn("no node serves requests", "".join(logged))
+
+    def test_unreachable_members_leave_a_client_without_threads_time_to_retry_its_proxy(self):
+        self.forbid_threads()
+        self.cluster.stopped.update(self.nodes[1:])
+        self.cluster.faults.append(proxy_error(502))
+        self.assertIsNone(self.successResultOf(self.get_within_a_second()))
 
     def test_a_client_that_starts_on_a_slow_node_can_fail_over(self):
         self.slow_down(2.0)

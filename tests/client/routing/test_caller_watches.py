@@ -10,7 +10,7 @@ class FailingWatchTests(ClientTestCase):
         self.client._scope.driver.close_idle_connections = closed.append
         self.cluster.faults.extend([lambda got: fault(got) if (got.node, got.path) == (first, "/v1/watch") else None] * 100)
         self.kept = self.done((self.client.mirror("a") if is_mirror else self.client.watch("a")).__aenter__(), 14)
-        self.cluster.advance(25)
+        self.cluster.advance(15)
         self.assertTrue(lease.is_held)
         self.assertEqual({first}, {each.node for each in self.requests("POST", "/v1/leases/")})
         self.assertNotIn(first, closed)
@@ -36,6 +36,15 @@ class FailingWatchTests(ClientTestCase):
     def test_the_next_watch_does_not_wait_at_the_node_that_the_last_one_has_left(self):
         self.check(self.cluster.hang, is_mirror=False)
         self.done(self.client.watch("b").__aenter__())
+
+    def test_new_watches_return_to_the_node_of_the_calls(self):
+        """Only there does a call notice that the node has become unresponsive."""
+        self.check(self.cluster.hang, is_mirror=False)
+        self.cluster.faults.clear()
+        for _ in range(8):
+            self.done(self.client.watch("b").__aenter__(), 5).close()
+        last = [each for each in self.requests("GET", "/v1/watch") if each.query["key"] == b"b"][-1]
+        self.assertEqual(self.cluster.nodes[0], last.node)
 
     def test_a_watch_that_succeeds_at_a_node_that_has_failed_before_does_not_move_the_renewals_back(self):
         first, *others = self.cluster.nodes

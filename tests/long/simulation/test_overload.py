@@ -122,3 +122,16 @@ def test_programs_open_few_connections(seen):
 def test_at_rest_there_is_one_connection_for_calls_and_one_for_the_mirror(seen):
     """In a few programs, a call has just overlapped with a renewal."""
     assert sum(count > 2 for count in seen.open_counts) <= PROGRAMS_COUNT / 5
+
+
+@pytest.mark.parametrize("seed", [0, 1])
+def test_programs_with_one_endpoint_keep_their_leases_when_a_busy_leader_crashes(seed):
+    with closing(Fleet(seed)) as fleet:
+        programs = fleet.start(PROGRAMS_COUNT, within_seconds=30, has_one_endpoint=True)
+        fleet.run(45)
+        earlier = fleet.connections()
+        fleet.routes.slowness = 3
+        fleet.world.leader().crash()
+        fleet.run(25)
+        assert [] == [each.name for each in programs if not (fleet.has_key(each) and all(held.is_held for held in each.holdings))]
+        assert (fleet.connections() - earlier).total() <= NEW_CONNECTIONS_COUNTS[killed_leader] * PROGRAMS_COUNT
