@@ -37,6 +37,9 @@ _NAMED_COUNT = 5
 
 T = TypeVar("T")
 
+#: The children that this process had before it started the command. See `ignore_inherited_children`.
+_inherited_pids: set[int] = set()
+
 
 def check_program(command: tuple[str, ...]) -> None:
     """Raise UsageError, with the reason, if the program certainly cannot be run."""
@@ -104,6 +107,29 @@ def adopt_orphans() -> None:
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
+def ignore_inherited_children() -> None:
+    """Exclude the current children of this process, and their descendants, from all later signals and messages.
+
+    A shell that replaces itself with hraft passes its children on, such as the `tee` in `hraft lock ... > >(tee log)`.
+    """
+    _inherited_pids.update(_children_by_parent()[os.getpid()])
+
+
+def are_only_inherited_left() -> bool:
+    """Return whether this process has inherited children, and no other descendants."""
+    # Scan twice, because a scan can miss a process whose parent exits meanwhile.
+    return bool(_inherited_pids) and not _descendants() and not _descendants()
+
+
+def has_members(group: int) -> bool:
+    """Return whether a process group has a process that this process may signal."""
+    try:
+        os.killpg(group, 0)
+    except OSError:
+        return False
+    return True
+
+
 def start_reaper(report: Callable[[int, int], None]) -> Thread:
     """Start and return a thread that reaps child processes until none is left.
 
@@ -113,7 +139,10 @@ def start_reaper(report: Callable[[int, int], None]) -> Thread:
     def reap() -> None:
         with suppress(ChildProcessError):
             while True:
-                report(*os.waitpid(-1, os.WUNTRACED))
+                pid, status = os.waitpid(-1, os.WUNTRACED)
+                if not os.WIFSTOPPED(status):
+                    _inherited_pids.discard(pid)  # A process of the command can get this pid now.
+                report(pid, status)
 
     reaper = Thread(target=reap, daemon=True)
     reaper.start()
@@ -243,17 +272,22 @@ def end_all(process: subprocess.Popen[bytes]) -> None:
 
 
 def _descendants() -> list[int]:
-    """Return all descendants of this process, including zombies. Without /proc the list is empty."""
+    """Return the descendants of this process, including zombies, but no inherited ones. Without /proc the list is empty."""
+    children = _children_by_parent()
+    found = [pid for pid in children[os.getpid()] if pid not in _inherited_pids]
+    for pid in found:
+        found += children[pid]
+    return found
+
+
+def _children_by_parent() -> defaultdict[int, list[int]]:
     children: defaultdict[int, list[int]] = defaultdict(list)
     for name in os.listdir("/proc") if os.path.exists("/proc/self/stat") else ():
         if name.isdecimal():
             with suppress(OSError):
                 _, _, parent_pid = _read_status(int(name))
                 children[parent_pid].append(int(name))
-    found = [os.getpid()]
-    for pid in found:
-        found += children[pid]
-    return found[1:]
+    return children
 
 
 def _read_status(pid: int) -> tuple[str, str, int]:

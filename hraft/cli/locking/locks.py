@@ -40,6 +40,8 @@ _TERMINATE_PART, _KILL_PART = 1 / 5, 1 / 10
 _RELAY_SECONDS = 0.5
 #: The exit codes with which `timeout` reports that it has killed its command. It does not wait for that command's children.
 _KILLED_CODES = (124, 137)
+#: How long the processes that `timeout` has signalled can clean up before they get another SIGTERM.
+_CLEANUP_SECONDS = 3.0
 #: Python ignores these signals from startup. They are reset to their default action for the child process, which would otherwise
 #: ignore them too.
 _IGNORED_BY_PYTHON = tuple(getattr(signal, name) for name in ("SIGPIPE", "SIGXFSZ") if hasattr(signal, name))
@@ -86,6 +88,7 @@ class Child:
         self._is_protected_reported = self._is_loss_reported = False
         self._timer: IDelayedCall | None = None
         self._waiting: list[Deferred[int]] = []
+        processes.ignore_inherited_children()
         processes.adopt_orphans()
         # Install no-op handlers, so that Ctrl-Z does not suspend this process directly. `_stopped` suspends it once the command
         # has been suspended. Otherwise a command that ignores Ctrl-Z would keep running while the lease is not renewed.
@@ -172,7 +175,7 @@ class Child:
             self._kill_all(self.is_lost or is_expiring)
         # The reaper thread runs until no child process is left, so it shows whether any remain. Listing the descendants in /proc
         # is not reliable for this: the list can miss a process whose parent exits during the scan.
-        if self._code is None or self._reaper.is_alive():
+        if self._code is None or (self._reaper.is_alive() and not processes.are_only_inherited_left()):
             self._schedule(_LOOK_SECONDS, self._look)
         else:
             self._finish(self._code)
@@ -223,7 +226,7 @@ class Child:
             pass  # The processes are already being terminated, and `_look` waits for them.
         elif self._code in _KILLED_CODES:
             self._report_remaining("it counts as killed, so hraft is stopping its remaining processes")
-            self.terminate()
+            self._terminate_after_cleanup(self._reactor.seconds() + _CLEANUP_SECONDS)
         elif code < 0:
             # The command was killed by a signal and could not clean up, so terminate its remaining child processes.
             self.terminate()
@@ -231,6 +234,17 @@ class Child:
             if code != 0:
                 self._report_remaining("its remaining processes continue without the lock")
             self._finish(self._code)
+
+    def _terminate_after_cleanup(self, until: float) -> None:
+        """Call `terminate` when the command's own process group is empty, but at the latest at the time `until`.
+
+        `timeout` has such a group, and has already sent SIGTERM to it. A second SIGTERM would interrupt the job's cleanup.
+        """
+        has_time = self._reactor.seconds() < until and self._remaining_seconds() > self._ttl_seconds * _TERMINATE_PART
+        if has_time and processes.has_members(self._pid):
+            self._schedule(_LOOK_SECONDS, lambda: self._terminate_after_cleanup(until))
+        else:
+            self.terminate()
 
     def _report_remaining(self, consequence: str) -> None:
         if names := processes.describe_living():

@@ -205,7 +205,7 @@ def delete(
     if not deleted_count and not session.printing.is_json and any(key.endswith("/") for key in keys):
         click.echo("hraft: no such key exists; to delete all keys that begin with it, use --prefix", err=True)
     # For a pattern such as `a/*/cache`, the suggested command would delete more keys than the user means.
-    if not deleted_count and prefix and "*" not in prefix.rstrip("*"):
+    if not deleted_count and prefix and prefix.rstrip("*") and "*" not in prefix.rstrip("*"):
         hint_at_prefix(session, prefix, "del --prefix")
     sys.exit(0 if deleted_count else NO)
 

@@ -100,3 +100,22 @@ def test_a_command_that_leaves_only_a_zombie_gets_no_warning(hraft, code):
     holder = hraft(*LOCK, sys.executable, "-c", program)
     assert (b"", b"") == holder.communicate(timeout=PATIENCE_SECONDS)
     assert code == holder.returncode
+
+
+def test_no_second_sigterm_interrupts_a_short_cleanup(hraft):
+    holder = hraft(*LOCK, "timeout", "1h", "sh", "job.sh", "-")
+    _, timeout_pid, _ = pids(holder)
+    os.kill(timeout_pid, signal.SIGALRM)
+    assert "SIGTERM\n" == line(holder.stdout)
+    assert "counts as killed" in line(holder.stderr)
+    assert b"" == holder.communicate(timeout=PATIENCE_SECONDS)[0]
+
+
+@pytest.mark.parametrize("code", [1, 124])
+def test_a_child_that_hraft_has_inherited_from_its_shell_is_left_alone(node, code):
+    script = 'exec 3<&0; cat <&3 & exec "$@"'
+    words = [sys.executable, "-m", "hraft", "-e", f"http://{node.http_address}", *LOCK, "sh", "-c", f"exit {code}"]
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen(["sh", "-c", script, "sh", *words], env=node.cluster.environment, **pipes) as holder:
+        assert code == holder.wait(PATIENCE_SECONDS)
+        assert (b"alive", b"") == holder.communicate(b"alive", PATIENCE_SECONDS)
