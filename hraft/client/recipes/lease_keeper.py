@@ -55,8 +55,8 @@ class LeaseKeeper:
         self._process_id = os.getpid()
         self._cluster = client.caller.endpoints.cluster
         self._is_renewing = False
-        #: When the pause of the renewal loop should end. It is infinite during a renewal, so that waiting for nodes never counts
-        #: as a blocked process.
+        #: When the renewal loop must run again. During a request, that is the end of the lease, where the request times out. So
+        #: waiting for nodes never counts as a blocked process.
         self._wake_at = inf
         #: Whether `is_held` has returned False because the time to live ran out. After that, a late response to a background
         #: renewal must not make `is_held` True again.
@@ -202,15 +202,19 @@ class LeaseKeeper:
             if self.scope.reason is not None:
                 return
             try:
+                self._wake_at = self._driver.seconds() + self.remaining_seconds
                 await self.renew(self._client.within(scope))
+                self._warn_if_blocked()
+                self._wake_at = self._driver.seconds() + max(0.0, self.remaining_seconds)
                 if not await self.has_key(scope):
                     self.end(is_lost=True)
                 pause_seconds = self._seconds_until_renewal
             except ClientError:
                 pause_seconds = self.ttl_seconds / 10
+            self._warn_if_blocked()
 
     def _warn_if_blocked(self) -> None:
-        """Stop timing the current pause, and log a warning if the pause is overdue by more than a third of the time to live."""
+        """Stop timing the current wait, and log a warning if the wait is overdue by more than a third of the time to live."""
         late_seconds = self._driver.seconds() - self._wake_at
         self._wake_at = inf
         if late_seconds > self.ttl_seconds / 3 and self._is_renewing:

@@ -173,11 +173,12 @@ class Scope:
 
         If this is called for several owners, the scope ends as soon as any one of them is collected.
         """
-        process_id = os.getpid()
+        getpid = os.getpid  # The owner can be collected at exit, after the globals of this module were cleared.
+        process_id = getpid()
 
         def owner_dropped(_: object) -> None:
             # `end` removes this callback, but the end of an ancestor does not. A closed client must schedule no more work.
-            if process_id == os.getpid() and self.reason is None:
+            if process_id == getpid() and self.reason is None:
                 self.driver.call_from_finalizer(partial(self.end, DROPPED))
 
         self._owners += (ref(owner, owner_dropped),)

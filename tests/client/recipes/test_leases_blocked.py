@@ -44,6 +44,18 @@ class BlockedTests(ClientTestCase):
         self.cluster.advance(0)
         self.assertEqual(1, len(self.warnings()))
 
+    def test_the_warning_also_comes_if_the_process_blocks_during_a_renewal(self):
+        self.cluster.faults.append(self.cluster.hang)
+        self.cluster.advance(3)
+        self.block(12)
+        self.cluster.advance(0)
+        self.assertEqual(1, len(self.warnings()))
+
+    def test_nodes_that_are_unresponsive_beyond_the_lease_give_no_warning(self):
+        self.cluster.stopped.update(self.cluster.nodes)
+        self.cluster.advance(60)
+        self.assertEqual([], self.warnings())
+
     def test_a_release_warns_before_the_renewal_loop_wakes_up(self):
         self.block(7)
         self.begin(self.lease.revoke())
