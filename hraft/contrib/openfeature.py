@@ -7,10 +7,8 @@ The rules of a flag are evaluated by `openfeature-flagd-core`. `HraftProvider` i
 
 from __future__ import annotations
 
-import json
 import logging
 import os
-import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from math import inf
@@ -26,9 +24,20 @@ with needing_extra(__name__, "openfeature"):
     from openfeature.contrib.tools.flagd.core import FlagdCore
     from openfeature.evaluation_context import EvaluationContext
     from openfeature.event import ProviderEvent, ProviderEventDetails
-    from openfeature.exception import FlagNotFoundError, ParseError, ProviderNotReadyError, TargetingKeyMissingError
+    from openfeature.exception import (
+        ErrorCode,
+        FlagNotFoundError,
+        GeneralError,
+        OpenFeatureError,
+        ParseError,
+        ProviderNotReadyError,
+        TargetingKeyMissingError,
+        TypeMismatchError,
+    )
     from openfeature.flag_evaluation import FlagResolutionDetails, FlagValueType, Reason
     from openfeature.provider import AbstractProvider, FeatureProvider, Metadata
+
+    from hraft.contrib.flag_values import FlagValue
 
 __all__ = ["HraftProvider"]
 
@@ -38,59 +47,99 @@ _Evaluate: TypeAlias = Callable[[FlagdCore, str, Any, EvaluationContext | None],
 
 #: A node confirms a mirror every 15 s, so a mirror of this age has missed three confirmations.
 _STALE_SECONDS = 45.0
-#: The variant for each spelling of a boolean that typed settings accept.
-_VARIANTS = {
-    **dict.fromkeys(("true", "on", "yes", "1", "y", "t"), "on"),
-    **dict.fromkeys(("false", "off", "no", "0", "n", "f"), "off"),
+#: The number of missing flags that a provider logs. A program may build the names from its input.
+_MISSING_NAMES_COUNT = 1000
+_PASS_USER = 'pass a user as a string, as in EvaluationContext("user-7")'
+#: The values that each type of check accepts.
+_EXPECTED_VALUES: dict[_Evaluate, str] = {
+    FlagdCore.resolve_boolean_value: "on, off, a percentage from 0% to 100% with up to two decimals, or a JSON object",
+    FlagdCore.resolve_integer_value: "an integer",
+    FlagdCore.resolve_float_value: "a number",
+    FlagdCore.resolve_object_value: "a JSON object in flagd's format",
 }
-_PERCENTAGE = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,2})?|\.[0-9]{1,2})\s*%")
-#: 100 %, in hundredths of a percent.
-_WHOLE = 10_000
 
 _log = logging.getLogger("hraft")
 
 
-class _Flag:
-    """One version of one flag. Each has its own evaluator, so that a broken flag cannot affect the others."""
+class _Flag(FlagValue):
+    """Evaluates one version of a flag, and logs each kind of error once, because the SDK swallows all errors.
 
-    def __init__(self, name: str, value: bytes) -> None:
-        self.value = value
-        self.core = FlagdCore()
-        self.needs_targeting_key = False
-        #: The results that do not depend on the caller, for each type that was requested.
+    No warning contains any part of the context, which has personal data.
+    """
+
+    def __init__(self, prefix: str, name: str, value: bytes) -> None:
+        super().__init__(name, value)
+        self._name = name
+        self._key = prefix + name
+        self._warned_kinds: set[object] = set()
+        #: The results that do not depend on the caller, for each type of check.
         self.static_results: dict[_Evaluate, FlagResolutionDetails[Any]] = {}
-        #: Why the value cannot be loaded, or an empty string.
-        self.problem = ""
+        if self.plain_text is not None:
+            self._add_result(FlagdCore.resolve_string_value, self.plain_text)
+        if isinstance(self.number, int):
+            self._add_result(FlagdCore.resolve_integer_value, self.number)
+        if self.number is not None:
+            self._add_result(FlagdCore.resolve_float_value, float(self.number))
+
+    def _add_result(self, evaluate: _Evaluate, value: object) -> None:
+        # The switches `0` and `1` have a variant, and other plain values have none.
+        variant = next((name for name, content in self.variants.items() if content == value), None)
+        self.static_results[evaluate] = FlagResolutionDetails(value, reason=Reason.STATIC, variant=variant)
+
+    def resolve(self, evaluate: _Evaluate, default: object, context: EvaluationContext | None) -> FlagResolutionDetails[Any]:
+        """Return a result that is not in `static_results`, or raise the error for the SDK."""
+        if self.problem or self.plain_text is not None:
+            problem = self.problem or f"the program's check needs {_EXPECTED_VALUES[evaluate]}"
+            self._warn(problem, problem, "cannot load the flag %r, so its checks return their defaults: %s")
+            raise ParseError(f"cannot load the flag {self._key!r}: {problem}")
+        if self.mistakes and not self.is_disabled:
+            for mistake in self.mistakes:
+                self._warned_kinds.add(mistake.code)
+                self._warn(mistake, mistake.reason)
+        if self.uses_targeting_key and not (context and context.targeting_key and isinstance(context.targeting_key, str)):
+            context = self._with_string_key(context)
         try:
-            self.core.set_flags({"flags": {name: self._definition(value.decode("utf-8-sig").strip())}})
-        except ParseError as error:
-            self.problem = f"it is not in flagd's format: {error.error_message or error.__cause__}"
-        except (ValueError, RecursionError) as error:
-            self.problem = str(error)
+            result = evaluate(self.core, self._name, default, context)
+        except Exception as error:
+            self._warn_of_error(error)
+            raise
+        if result.reason is Reason.STATIC:
+            self.static_results[evaluate] = result
+        elif result.reason is Reason.DEFAULT and self.splits_by_targeting_key and not (context and context.targeting_key):
+            self._warn(ErrorCode.TARGETING_KEY_MISSING, f"its rule has a percentage, so {_PASS_USER}")
+        if evaluate is FlagdCore.resolve_float_value and isinstance(self.variants.get(result.variant or ""), bool):
+            self._warn(ErrorCode.TYPE_MISMATCH, "it has the wrong type: a check for a float gets its boolean as 0.0 or 1.0")
+        return result
 
-    def _definition(self, text: str) -> object:
-        """Return the flag in flagd's format. Raises ValueError."""
-        if text.startswith("{"):
-            return json.loads(text)
-        switch = {"state": "ENABLED", "variants": {"on": True, "off": False}}
-        if text.lower() in _VARIANTS:
-            return {**switch, "defaultVariant": _VARIANTS[text.lower()]}
-        match = _PERCENTAGE.fullmatch(text)
-        if match is None or (weight := round(float(match[1]) * 100)) > _WHOLE:
-            raise ValueError("write on, off, a percentage from 0% to 100% with up to two decimals, or a JSON object")
-        if weight in (0, _WHOLE):
-            return {**switch, "defaultVariant": "on" if weight else "off"}
-        self.needs_targeting_key = True
-        # The weights have a fixed sum, and "on" comes first. So a larger percentage includes the users of a smaller one.
-        return {**switch, "defaultVariant": "off", "targeting": {"fractional": [["on", weight], ["off", _WHOLE - weight]]}}
+    def _with_string_key(self, context: EvaluationContext | None) -> EvaluationContext | None:
+        """Convert a user id to a string where that is safe. The library would exclude each such user from a percentage."""
+        key: object = None if context is None else context.targeting_key
+        # A rule keeps an integer, because the rule may compare it with a list of numbers.
+        if context is not None and (isinstance(key, UUID) or (isinstance(key, int) and self.is_percentage)):
+            return EvaluationContext(str(key), context.attributes)
+        if self.is_percentage:
+            self._warn(ErrorCode.TARGETING_KEY_MISSING, f"it is a percentage, but the targeting key is missing; {_PASS_USER}")
+            raise TargetingKeyMissingError(f"{self._name!r} is a percentage, so {_PASS_USER}")
+        if not isinstance(key, str | None):
+            reason = f"its rule gets a targeting key of the type {type(key).__name__}, which may match no user; {_PASS_USER}"
+            self._warn(ErrorCode.INVALID_CONTEXT, reason)
+        return context
 
+    def _warn_of_error(self, error: Exception) -> None:
+        """Log an error of the library. Only the text of a type mismatch is certain not to quote the context."""
+        if isinstance(error, TypeMismatchError):
+            reason = f"it has the wrong type for the program's check: {error.error_message}"
+        elif isinstance(error, GeneralError):
+            names = [name for name, value in self.variants.items() if value is not None]
+            reason = f"the result of its rule is none of its variants {names!r:.200}"
+        else:
+            reason = f"its rule has raised {type(error).__name__}"
+        self._warn(error.error_code if isinstance(error, OpenFeatureError) else type(error), reason)
 
-def _with_string_key(name: str, context: EvaluationContext | None) -> EvaluationContext:
-    """Convert a user id to a string, or raise an error. The library would exclude each such user from a percentage."""
-    key: object = None if context is None else context.targeting_key
-    if not isinstance(key, int | UUID):
-        raise TargetingKeyMissingError(f'{name!r} is a percentage, so pass a user as a string, as in EvaluationContext("user-7")')
-    return EvaluationContext(str(key))
+    def _warn(self, kind: object, reason: str, text: str = "checks of the flag %r can return wrong values: %s") -> None:
+        if kind not in self._warned_kinds:
+            self._warned_kinds.add(kind)
+            _log.warning(text, self._key, reason)
 
 
 class HraftProvider(AbstractProvider):
@@ -107,6 +156,7 @@ class HraftProvider(AbstractProvider):
         super().__init__()
         self._prefix = prefix.decode() if isinstance(prefix, bytes) else prefix
         self._flags: dict[str, _Flag] = {}
+        self._missing_names: set[str] = set()
         self._is_stale = False
         #: The mirror cannot be stale before this time. Reading its age would cost as much as the rest of a check.
         self._fresh_until = -inf
@@ -125,6 +175,16 @@ class HraftProvider(AbstractProvider):
         """
         super().attach(on_emit)
         self.emit_provider_ready(ProviderEventDetails())
+
+    def sync(self) -> None:
+        """Wait until the flags contain every write that was acknowledged before this call.
+
+        Raises Unavailable, Refused or Closed. The call blocks, so use `asyncio.to_thread` in an event loop.
+        """
+        mirror = self._mirror
+        if mirror is None:
+            mirror = self._mirror = self._open()
+        mirror.sync()
 
     def shutdown(self) -> None:
         """Close the mirror, but not the client. If the provider is used again, it opens a new mirror."""
@@ -168,27 +228,27 @@ class HraftProvider(AbstractProvider):
         try:
             value = mirror[name].value
         except KeyError:
+            self._log_missing(mirror, name)
             raise FlagNotFoundError(f"there is no key {self._prefix + name!r}") from None
         except HraftError as error:
             raise ProviderNotReadyError(str(error)) from error
 
         flag = self._flags.get(name)
         if flag is None or flag.value != value:
-            flag = self._flags[name] = _Flag(name, value)
-            if flag.problem:
-                _log.warning(
-                    "cannot load the flag %r, so its checks return their defaults: %s", self._prefix + name, flag.problem
-                )
+            flag = self._flags[name] = _Flag(self._prefix, name, value)
         if evaluate in flag.static_results:
             return flag.static_results[evaluate]
-        if flag.problem:
-            raise ParseError(f"cannot load the flag {self._prefix + name!r}: {flag.problem}")
-        if flag.needs_targeting_key and not (context and context.targeting_key and isinstance(context.targeting_key, str)):
-            context = _with_string_key(name, context)
-        result = evaluate(flag.core, name, default, context)
-        if result.reason is Reason.STATIC:
-            flag.static_results[evaluate] = result
-        return result
+        return flag.resolve(evaluate, default, context)
+
+    def _log_missing(self, mirror: BlockingMirror, name: str) -> None:
+        if name in self._missing_names or len(self._missing_names) >= _MISSING_NAMES_COUNT:
+            return
+        self._missing_names.add(name)
+        if f"{name}/state" in mirror or f"flags/{name}/state" in mirror:
+            text = "the flag %r is split into several keys, so its checks return their defaults: import its file with --flags"
+            _log.warning(text, self._prefix + name)
+        else:
+            _log.info("there is no flag %r, so its checks return their defaults", self._prefix + name)
 
     def _check_age(self, mirror: BlockingMirror) -> None:
         """Emit an event if the flags have become stale, or are current again."""

@@ -107,7 +107,20 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
         "server.lease_expiry",
     ),
     "testing": ("client.isolation", "extras", "old_names", "simulation", "server.node_process"),
-    "cli": (*BASE, "__init__", "raft", "kv", "net", "storage", "auth", "client", "server.node_process", "study", "lab"),
+    "cli": (
+        *BASE,
+        "__init__",
+        "raft",
+        "kv",
+        "net",
+        "storage",
+        "auth",
+        "client",
+        "contrib.flag_values",
+        "server.node_process",
+        "study",
+        "lab",
+    ),
     "__main__": ("cli", "extras", "serve"),
 }
 #: The parts of the largest layers, from the bottom up. Those in one row do not import each other.

@@ -26,6 +26,19 @@ def hint_at_prefix(session: Session, text: str, command: str, is_key: bool = Fal
         print_error(f"hraft: {reason}; for all keys with a prefix, use: hraft {command} {quote(text.partition('*')[0])}")
 
 
+def advice_for_flags(session: Session, path: str | None, kind: str | None, prefix: str, has_flags_table: bool) -> str:
+    """Return the warning for a file of flag definitions that is imported without --flags. `path` is None for stdin."""
+    if prefix and not can_be_pruned(prefix):
+        prefix += "/"
+    if not prefix or (has_flags_table and not prefix.endswith("flags/")):
+        prefix += "flags/"
+    words = [path or "-", *(["--format", kind] if kind else []), "--prefix", prefix, "--flags", "--dry-run"]
+    return (
+        "the file has feature flags, which a provider cannot read when they are split into several keys; "
+        f"check that this command has your provider's prefix: {hraft_command(session)} import {' '.join(map(quote, words))}"
+    )
+
+
 def can_be_pruned(prefix: str) -> bool:
     """Return whether a prefix ends with a separator, as --prune requires. The prefix `web` would also match `webshop/`."""
     return bool(prefix) and not prefix[-1].isalnum()

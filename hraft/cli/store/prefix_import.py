@@ -1,4 +1,4 @@
-"""Implements `hraft import` with --prune or --model, which must also read the stored keys that the file does not set."""
+"""Implements `hraft import` with --prune, --model or --flags, which must read all stored keys with the prefix."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ from hraft.client.transactions import Compare, Comparison, Delete, Put
 from hraft.errors import HraftError
 
 if TYPE_CHECKING:
+    from hraft.cli.store.flag_check import FlagCheck
     from hraft.cli.store.model_check import ModelCheck
 
 _ATTEMPTS_COUNT: Final = 5
@@ -48,7 +49,7 @@ class Plan(NamedTuple):
 
 
 class PrefixImport:
-    """Imports a file with --prune or --model, where the result depends on the other stored keys with the prefix.
+    """Imports a file with --prune, --model or --flags, where the result depends on the other stored keys with the prefix.
 
     `plan` reads the prefix and computes the changes. `write` applies them, and plans again if a guard fails. The keys in
     `values` include the prefix. Job checkpoints and keys that expire are never pruned.
@@ -63,10 +64,12 @@ class PrefixImport:
         model: ModelCheck | None,
         warn: Warn,
         room: HistoryBudget,
+        flags: FlagCheck | None,
     ) -> None:
         self._session, self._prefix, self._values = session, prefix, values
         self._is_pruning, self._model, self._warn = is_pruning, model, warn
         self._room = room
+        self._flags = flags
         self._permitted: set[bytes] = set()
 
     async def plan(self, client: Client) -> Plan:
@@ -99,6 +102,8 @@ class PrefixImport:
             spared |= {pair.key for pair in others if pair.value and self._model.has_placeholder_for(pair.key)}
         replaced = replaced_keys_of(self._values)
         deletions = [pair.key for pair in others if (self._is_pruning or pair.key in replaced) and pair.key not in spared]
+        if self._flags is not None:
+            self._flags.check_store(values, pairs, deletions)
         if self._is_pruning:
             report_checkpoints(marks, "not pruned", "`hraft del` deletes them", self._warn)
         unchecked = [key for key in (*self._values, *deletions) if key not in self._permitted]

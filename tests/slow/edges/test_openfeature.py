@@ -6,6 +6,7 @@ import sys
 from importlib.util import find_spec
 from queue import Queue
 from unittest.mock import Mock
+from uuid import UUID
 
 import pytest
 
@@ -40,7 +41,7 @@ class Flags:
     def put(self, **values):
         for name, value in values.items():
             self.store.put(PREFIX + name, value)
-        self.provider._mirror.sync()
+        self.provider.sync()
 
     def check(self, name, default=False):
         details = self.sdk.get_boolean_details(name, default)
@@ -51,7 +52,8 @@ class Flags:
 
 
 @pytest.fixture
-def flags(client):  # noqa: F811
+def flags(client, tmp_path, monkeypatch):  # noqa: F811
+    monkeypatch.chdir(tmp_path)  # The recipe writes a cache file.
     yield Flags(client)
     api.clear_providers()
 
@@ -120,6 +122,149 @@ def test_a_broken_flag_warns_once_and_affects_no_other_flag(flags, caplog, value
     assert [(True, None), (False, ErrorCode.FLAG_NOT_FOUND)] == [flags.check("kill"), flags.check("missing")]
     [warning] = caplog.messages
     assert "web/flags/broken" in warning
+
+
+def definition(**fields):
+    return json.dumps({"state": "ENABLED", "variants": {"on": True, "off": False}, "defaultVariant": "off", **fields})
+
+
+EMAIL, KEY = {"var": "email"}, {"var": "targetingKey"}
+ANN = EvaluationContext("secret-id", {"email": "secret@example.org"})
+HALVES = {"fractional": [["on", 1], ["off", 1]]}
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ({"defaultVariant": "Off"}, "'Off' is none of its variants"),
+        ({"defaultVariant": False}, "'false' is none of its variants"),
+        ({"defaultVariant": 0}, "not a string"),
+        ({"defaultVariant": "Off", "targeting": HALVES}, "'Off' is none of its variants"),
+        ({"variants": {"off": "false"}}, "wrong type"),
+        ({"targeting": {"if": [{"endswith": [EMAIL, "org"]}, "on"]}}, "unknown operator 'endswith'"),
+        ({"targeting": {"if": [{"sem_ver": ["1", "==", "1"]}, "on"]}}, "unknown operator '=='"),
+        ({"targeting": {"if": [{"$ref": "staff"}, "on"]}}, "$ref"),
+        ({"targeting": {"if": [EMAIL, "onn"]}}, "can return 'onn'"),
+        ({"targeting": {"if": [{"in": [EMAIL, "a", "b"]}, "on"]}}, "needs 2 arguments"),
+        ({"targeting": {"if": [{"ends_with": [EMAIL, ["org"]]}, "on"]}}, "only strings"),
+        ({"targeting": {"if": [{"==": [1, 2], "!": 1}, "on"]}}, "several names"),
+        ({"targeting": {"ends_with": [EMAIL, "org"]}}, "none of its variants"),
+        ({"targeting": EMAIL}, "none of its variants"),
+        ({"targeting": [HALVES]}, "not an object"),
+        ({"targeting": {"/": [1, 0]}}, "ZeroDivisionError"),
+        ({"targeting": {"fractional": [["on", 12.5], ["off", 87.5]]}}, "weight 12.5"),
+        ({"targeting": {"fractional": [EMAIL, ["on", "50"], ["off", 50]]}}, "weight '50'"),
+        ({"targeting": {"fractional": ["on", 50, "off", 50]}}, "needs pairs"),
+    ],
+)
+def test_each_version_of_a_wrong_flag_warns_once_without_the_context_unless_it_is_disabled(flags, caplog, fields, reason):
+    for more in ({}, {"description": "changed"}, {"state": "DISABLED"}):
+        flags.put(f=definition(**fields, **more))
+        for _ in range(3):
+            flags.sdk.get_boolean_value("f", True, ANN)
+    first, second = (record.getMessage() for record in caplog.records if record.name == "hraft")
+    assert first == second
+    assert "'web/flags/f'" in first
+    assert reason in first
+    assert "secret" not in first
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"defaultVariant": None},
+        {"defaultVariant": ""},
+        {"defaultVariant": False, "variants": {"false": False}},
+        {"targeting": {}},
+        {"targeting": {"if": [{"in": [KEY, []]}, "on", None]}},
+        {"targeting": {"if": [{"some": [[0.5], {">": [{"var": ""}, {"/": [4, 2]}]}]}, "on"]}},
+        {"targeting": {"fractional": [["on", {"if": [True, 1, 2]}], ["off"]]}},
+    ],
+)
+def test_a_right_flag_logs_nothing(flags, caplog, fields):
+    flags.put(f=definition(**fields))
+    assert flags.sdk.get_boolean_details("f", True, ANN).error_code is None
+    assert [] == caplog.messages
+
+
+@pytest.mark.parametrize("value", ["50%", definition(targeting=HALVES)])
+def test_a_percentage_without_a_user_warns_once(flags, caplog, value):
+    flags.put(f=value)
+    assert flags.check("f") == flags.check("f")
+    assert 1 == caplog.text.count("pass a user as a string")
+
+
+def test_a_uuid_is_the_same_user_as_its_string_and_keeps_its_attributes(flags, caplog):
+    flags.put(f=definition(targeting={"if": [EMAIL, HALVES]}))
+    for user in (UUID(int=number) for number in range(20)):
+        expected, actual = (
+            flags.sdk.get_boolean_details("f", False, EvaluationContext(key, ANN.attributes)) for key in (str(user), user)
+        )
+        assert expected == actual
+    assert [] == caplog.messages
+
+
+@pytest.mark.parametrize(
+    ("rule", "result", "warnings_count"),
+    [
+        ({"if": [{"in": [KEY, [7]]}, "on"]}, True, 1),
+        ({"if": [{"in": [KEY, ["7"]]}, "on"]}, False, 1),
+        (HALVES, False, 1),
+        ({"fractional": [EMAIL, ["on"]]}, True, 0),
+    ],
+)
+def test_an_integer_user_is_kept_and_warns_if_the_rule_uses_it(flags, caplog, rule, result, warnings_count):
+    flags.put(f=definition(targeting=rule))
+    for _ in range(2):
+        assert result is flags.sdk.get_boolean_value("f", False, EvaluationContext(7, ANN.attributes))
+    assert warnings_count == caplog.text.count("pass a user as a string")
+
+
+@pytest.mark.parametrize(
+    ("value", "results"),
+    [
+        ("Blue sky\r\n", {"string": "Blue sky"}),
+        ("-5", {"string": "-5", "integer": -5, "float": -5.0}),
+        ("1.10", {"string": "1.10", "float": 1.1}),
+        ("nan", {"string": "nan"}),
+        ("1e999", {"string": "1e999"}),
+        ("0", {"boolean": False, "integer": 0, "float": 0.0}),
+        ("1", {"boolean": True, "integer": 1, "float": 1.0}),
+        ("off", {"boolean": False}),
+        ("100%", {"boolean": True}),
+        (" ", {}),
+        ("{blue}", {}),
+    ],
+)
+def test_a_short_value_has_the_requested_type_or_warns(flags, caplog, value, results):
+    for kind, default in {"boolean": False, "string": "", "integer": 9, "float": 9.0, "object": {}}.items():
+        caplog.clear()
+        flags.put(**{kind: value})
+        details = getattr(flags.sdk, f"get_{kind}_details")(kind, default)
+        assert (kind not in results) == len(caplog.messages), kind
+        if kind in results:
+            assert (repr(results[kind]), None) == (repr(details.value), details.error_code)
+
+
+def test_a_limited_number_of_missing_flags_is_logged_once(flags, caplog):
+    caplog.set_level("INFO", "hraft")
+    for number in range(2200):
+        flags.check(f"missing-{number // 2}")
+    assert ["INFO"] * 1000 == [record.levelname for record in caplog.records]
+    assert 1000 == len(set(caplog.messages))
+
+
+def test_a_flag_that_was_imported_as_settings_names_the_option(flags, caplog):
+    flags.put(**{"f/state": "ENABLED"})
+    flags.check("f")
+    assert "--flags" in caplog.text
+
+
+def test_the_test_of_the_recipe(tmp_path):
+    (tmp_path / "test_flag.py").write_text(example("recipes.md", "HraftProvider") + example("recipes.md", "provider.sync"))
+    subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "-p", "no:twisted", "-o", "hraft_isolate=true"], cwd=tmp_path, check=True
+    )
 
 
 def test_a_check_does_not_depend_on_the_thread_in_which_the_sdk_initializes(flags, monkeypatch):

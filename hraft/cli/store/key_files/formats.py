@@ -10,20 +10,24 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import PurePath
-from typing import Final
+from typing import Any, Final
 
 from hraft.cli.store.key_files.entries import Entry, Warn, quoted
 from hraft.cli.store.key_files.env import read_env, write_env
-from hraft.cli.store.key_files.nested import NonString, json_in_parts, listed, read_json, read_toml
-from hraft.cli.store.key_files.other_stores import etcd_in_parts
+from hraft.cli.store.key_files.nested import NonString, json_document, json_in_parts, listed, read_json, read_toml, toml_document
+from hraft.cli.store.key_files.other_stores import etcd_in_parts, is_of_etcd
 from hraft.cli.store.key_files.table import read_csv, write_csv
 from hraft.extras import explain_missing
 from hraft.kv.json_input import in_utf8
 
 
-def _read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
+def _require_yaml() -> None:
     if find_spec("yaml") is None:
         raise ValueError(explain_missing("YAML", "yaml", "yaml"))
+
+
+def _read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
+    _require_yaml()
     from hraft.cli.store.key_files.yaml_documents import read_yaml
 
     return read_yaml(text, warn)
@@ -87,13 +91,39 @@ def _warn_of_types(values: dict[bytes, NonString], warn: Warn) -> None:
         )
 
 
+def read_document(data: bytes, name: str, kind: str | None, warn: Warn) -> dict[str, Any] | None:
+    """Parse a JSON, TOML or YAML file without splitting its tables into keys. Raises ValueError.
+
+    Return None for a file that has only keys and values, such as CSV or an export of etcd. YAML's unquoted `on` and `off` are
+    strings, and get no warning.
+    """
+    if not has_types(name, kind):
+        return None
+    kind = kind or _format_of(name)
+    text = _checked_text(data, kind)
+    try:
+        if kind == "yaml":
+            _require_yaml()
+            from hraft.cli.store.key_files.yaml_documents import yaml_document
+
+            return yaml_document(text, warn, warns_of_booleans=False)
+        document = toml_document(text) if kind == "toml" else json_document(text)
+    except RecursionError as error:
+        raise ValueError("it is nested too deeply") from error
+    return document if isinstance(document, dict) and not is_of_etcd(document) else None
+
+
 def _entries(data: bytes, kind: str | None, warn: Warn) -> Iterable[Entry]:
+    return READERS[kind or "json"](_checked_text(data, kind), warn)
+
+
+def _checked_text(data: bytes, kind: str | None) -> str:
     text = text_of_file(data)
     if kind not in ("env", "toml") and not text.strip():
         raise ValueError("it is empty; check the command that has written it")
     if kind is None and not re.match(r"\s*(\{|\[\s*[{\]])", text):
         raise ValueError(f"its name does not show the format; pass --format with one of {', '.join(READERS)}")
-    return READERS[kind or "json"](text, warn)
+    return text
 
 
 def text_of_file(data: bytes, encoding: str | None = None) -> str:

@@ -91,17 +91,22 @@ def has_timestamp(value: Typed) -> bool:
     return any(isinstance(part, Timestamp) for part in parts)
 
 
-def read_json(text: str, warn: Warn) -> Iterator[Entry]:
-    """Read an object with keys and their values, or the output of Consul or etcd. Raises ValueError."""
+def json_document(text: str) -> Any:
+    """Parse JSON. Raises ValueError."""
     raw = msgspec.Raw  # Keep numbers as they are written: 1.10 may be a version, and must not become 1.1.
     try:
-        found = json.loads(text, object_pairs_hook=object_of, parse_int=raw, parse_float=raw, parse_constant=raw)
+        return json.loads(text, object_pairs_hook=object_of, parse_int=raw, parse_float=raw, parse_constant=raw)
     except json.JSONDecodeError as error:
         if error.msg == "Extra data" and (advice := advice_for_listing(json.loads(text[: error.pos]))):
             raise ValueError(advice) from error
         if text.lstrip().startswith("```"):
             raise ValueError("it is a code block of Markdown; remove the lines with ```") from error
         raise ValueError(f"it is not JSON, which has no comments and no comma after the last item: {error}") from error
+
+
+def read_json(text: str, warn: Warn) -> Iterator[Entry]:
+    """Read an object with keys and their values, or the output of Consul or etcd. Raises ValueError."""
+    found = json_document(text)
     if isinstance(found, list):
         yield from read_consul(found, warn)
     elif not isinstance(found, dict):
@@ -124,20 +129,24 @@ def _binary(key: str, value: dict[str, Any]) -> bytes | dict[str, Any]:
         raise ValueError(f"the value of {quoted(key)} is not base64") from error
 
 
-def read_toml(text: str, warn: Warn) -> Iterator[Entry]:
-    """Read the tables of a TOML file. Raises ValueError."""
+def toml_document(text: str) -> Any:
+    """Parse TOML. Raises ValueError."""
     if sys.version_info >= (3, 11):
         import tomllib
     else:
         import tomli as tomllib
 
     try:
-        found = tomllib.loads(text, parse_float=lambda number: msgspec.Raw(number.replace("_", "").lstrip("+")))
+        return tomllib.loads(text, parse_float=lambda number: msgspec.Raw(number.replace("_", "").lstrip("+")))
     except tomllib.TOMLDecodeError as error:
         near = re.search(r"at line (\d+)", str(error))
         line = "" if near is None else ": " + quoted(text.split("\n")[int(near[1]) - 1])
         raise ValueError(f"it is not TOML: {error}{line}") from error
-    for key, value in found.items():
+
+
+def read_toml(text: str, warn: Warn) -> Iterator[Entry]:
+    """Read the tables of a TOML file. Raises ValueError."""
+    for key, value in toml_document(text).items():
         yield from flattened((key,), value, warn)
 
 

@@ -49,19 +49,29 @@ class _Table(dict[str, Any]):
         self.lines: dict[str, int] = {}
 
 
-def read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
-    """Read the mapping of a YAML file. Raises ValueError."""
+class _BooleanDoubt(str):
+    """The warning for an unquoted word such as `on` or `no`."""
+
+
+def yaml_document(text: str, warn: Warn, warns_of_booleans: bool = True) -> _Table:
+    """Parse the mapping of a YAML file. Raises ValueError."""
     composer = _composed(text)
     if composer.root is None:
         raise ValueError("it is empty; check the command that has written it")
     if not isinstance(composer.root, yaml.MappingNode):
         _refuse(composer.root.start_mark, "write a mapping with the keys and their values, such as `colour: blue`")
-    doubts = composer.doubts
-    document = _mapping_of(composer.root, doubts)
-    for doubt in list(doubts)[:_WARNINGS_COUNT]:
+    document = _mapping_of(composer.root, composer.doubts)
+    doubts = [doubt for doubt in composer.doubts if warns_of_booleans or not isinstance(doubt, _BooleanDoubt)]
+    for doubt in doubts[:_WARNINGS_COUNT]:
         warn(doubt)
     if len(doubts) > _WARNINGS_COUNT:
         warn(f"{len(doubts) - _WARNINGS_COUNT} more values need quotes")
+    return document
+
+
+def read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
+    """Read the mapping of a YAML file. Raises ValueError."""
+    document = yaml_document(text, warn)
     for name, item in document.items():
         for key, value, _ in flattened((name,), item, warn):
             assert isinstance(value, Typed)
@@ -235,7 +245,8 @@ def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
     if kind in ("bool", "int", "float"):
         meaning = "a boolean; write true or false" if kind == "bool" else "a number; write it as in JSON"
         words = f"the value stays text as it is written, but other programs read {meaning}, or put it in quotes"
-        doubts[f"line {node.start_mark.line + 1}: {words}"] = None
+        doubt = f"line {node.start_mark.line + 1}: {words}"
+        doubts[_BooleanDoubt(doubt) if kind == "bool" else doubt] = None
     if kind == "timestamp" and isinstance(node, yaml.ScalarNode):
         with suppress(ValueError, AttributeError):  # An invalid date stays a plain string.
             timestamp = Timestamp(text)

@@ -1,0 +1,78 @@
+"""The checks of `hraft import --flags`. Values are parsed by the same code as in the provider for OpenFeature."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from hraft.cli.printing import counted
+from hraft.cli.store.key_files.entries import Warn, quoted
+from hraft.cli.store.key_files.flag_files import read_flags
+from hraft.client.results import KeyValue
+from hraft.extras import needing_extra
+
+with needing_extra("--flags", "openfeature"):
+    from hraft.contrib.flag_values import FlagValue
+
+
+class FlagCheck:
+    """Checks the flags of one file, first on their own, and then against the stored keys with the provider's `prefix`."""
+
+    def __init__(self, prefix: bytes, warn: Warn) -> None:
+        self._prefix = prefix
+        self._warn = warn
+        #: The file's plain strings and numbers, by their complete keys.
+        self._plain_flags: dict[bytes, FlagValue] = {}
+        if not prefix:
+            warn("the flags get no prefix; pass the prefix of your provider, as in --prefix web/flags/")
+
+    def read(self, data: bytes, file_name: str, kind: str | None, warn: Warn) -> dict[bytes, bytes]:
+        """Return the value of each flag in a file, by the flag's name. Raises ValueError, which names each wrong flag."""
+        values, problems = read_flags(data, file_name, kind, warn)
+        strings = []
+        for name, value in values.items():
+            flag = _parsed(value)
+            if problem := flag.problem or "; ".join(mistake.reason for mistake in flag.mistakes if mistake.is_refused):
+                problems[name] = problem
+                continue
+            for mistake in flag.mistakes:
+                warn(f"the flag {quoted(name)} has a mistake: {mistake.reason}")
+            if flag.plain_text is not None:
+                self._plain_flags[self._prefix + name] = flag
+                if flag.number is None:
+                    strings.append(name)
+        if problems:
+            lines = "".join(f"\n  {quoted(name)}: {problem}" for name, problem in problems.items())
+            raise ValueError(f"{counted(len(problems), 'flag')} cannot work, so nothing was written:{lines}")
+        if strings:
+            warn(f"these flags are plain strings, and not switches: {', '.join(map(quoted, strings))}")
+        return values
+
+    def check_store(self, values: Mapping[bytes, bytes], stored: Sequence[KeyValue], deletions: Sequence[bytes]) -> None:
+        """Raise ValueError if the import would break a stored switch, or would prune the settings around the flags."""
+        folder = self._prefix + b"flags/"
+        if pruned := [key for key in deletions if key.startswith(folder)]:
+            raise ValueError(
+                f"--prune would delete {quoted(pruned[0])}, so nothing was written; --prefix must be the provider's prefix, "
+                f"which may be {quoted(folder)}. If the keys there are obsolete, first delete them with `hraft del --prefix`"
+            )
+        if switches := [pair.key for pair in stored if self._breaks_switch(pair)]:
+            raise ValueError(
+                f"the file would replace a switch or percentage with a plain string or number, so nothing was written: "
+                f"{', '.join(map(quoted, switches))}. Correct the file, or change the type of a flag with `hraft put`"
+            )
+        if any(pair.key.startswith(folder) and pair.key not in values for pair in stored):
+            self._warn(f"the store has keys below {quoted(folder)}; if that is the provider's prefix, pass it as --prefix")
+        if deletions and not self._prefix.endswith(b"flags/"):
+            self._warn(f"--prune takes each key below {quoted(self._prefix)} for a flag, including {quoted(deletions[0])}")
+
+    def _breaks_switch(self, stored: KeyValue) -> bool:
+        new = self._plain_flags.get(stored.key)
+        if new is None:
+            return False
+        old = _parsed(stored.value)
+        are_both_numbers = old.number is not None and new.number is not None
+        return old.is_boolean and not are_both_numbers
+
+
+def _parsed(value: bytes) -> FlagValue:
+    return FlagValue("flag", value)  # The name matters only for an evaluation.

@@ -1,0 +1,142 @@
+"""Reads a file of feature flags, with one key for each flag.
+
+The file is in flagd's format, with a table `flags`, or is itself a table of flags. A flag is a short value or a definition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import date, time
+from typing import Any, Final
+
+from msgspec import Raw
+
+from hraft import limits
+from hraft.cli.store.key_files.entries import Incomplete, Warn, quoted
+from hraft.cli.store.key_files.formats import read_document, read_keys
+from hraft.cli.store.key_files.nested import Typed, json_of
+
+#: The most bytes that the references of all flags together may add to a file.
+_REFERENCED_BYTES: Final = 16_000_000
+_SHARED_FIELDS: Final = ("$schema", "$evaluators")
+
+
+def read_flags(data: bytes, file_name: str, kind: str | None, warn: Warn) -> tuple[dict[bytes, bytes], dict[bytes, str]]:
+    """Return the value to store for each flag, and a reason for each flag that has no such value. Raises ValueError."""
+    document = read_document(data, file_name, kind, warn)
+    if document is None:
+        return read_keys(data, file_name, kind, warn), {}
+    flags, metadata = _flags_and_metadata(document, warn)
+    evaluators = _Evaluators(_table(document, "$evaluators"))
+    values, problems = {}, {}
+    for name, flag in flags.items():
+        key = name.encode()
+        try:
+            values[key] = _stored_value(flag, evaluators, metadata)
+        except ValueError as error:
+            problems[key] = str(error)
+        except RecursionError:
+            problems[key] = "it is nested too deeply"
+    return values, problems
+
+
+def path_of_definitions(values: Iterable[bytes]) -> tuple[str, ...] | None:
+    """Return the path of the table with flag definitions in a file that was read as settings, or None if there is none."""
+    for value in values:
+        if isinstance(value, Typed) and value in (b"ENABLED", b"DISABLED"):
+            match value.path:
+                case ("flags", name, "state") if _is_definition(value.root[name]):
+                    return ("flags",)
+                case (_, "state") if _is_definition(value.root):
+                    return ()
+    return None
+
+
+def _is_definition(value: object) -> bool:
+    return isinstance(value, dict) and isinstance(value.get("state"), str) and isinstance(value.get("variants"), dict)
+
+
+def _table(document: dict[str, Any], name: str) -> dict[str, Any]:
+    table = document.get(name) or {}
+    if not isinstance(table, dict):
+        raise ValueError(f"{name} must be a table of names")
+    return table
+
+
+def _flags_and_metadata(document: dict[str, Any], warn: Warn) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the table of flags, and the metadata that all these flags share."""
+    entries = {name: value for name, value in document.items() if name not in _SHARED_FIELDS}
+    if not isinstance(entries.get("flags"), dict | list) or _is_definition(entries["flags"]):
+        return entries, {}
+    for name, value in entries.items():
+        if _is_definition(value):
+            raise ValueError(f"the flag {quoted(name)} is outside the table `flags`; move it into that table")
+        if name not in ("flags", "metadata"):
+            warn(Incomplete(f"{quoted(name)} is left out, because it is outside the table `flags`"))
+    return _table(entries, "flags"), _table(entries, "metadata")
+
+
+def _stored_value(flag: Any, evaluators: _Evaluators, metadata: dict[str, Any]) -> bytes:
+    if isinstance(flag, date | time):
+        return flag.isoformat().encode()
+    if isinstance(flag, str):
+        return flag.encode()
+    if flag is None:
+        raise ValueError("it has no value")
+    if isinstance(flag, list):
+        raise ValueError("a list is not a flag; make the list a variant of a definition")
+    if isinstance(flag, dict):
+        flag = dict(flag)
+        if "targeting" in flag:
+            flag["targeting"] = evaluators.expanded(flag["targeting"])
+        if metadata:
+            flag["metadata"] = {**metadata, **_table(flag, "metadata")}
+    return json_of(flag)
+
+
+class _Evaluators:
+    """Replaces each `{"$ref": NAME}` in a rule with the shared rule of that name.
+
+    Each shared rule is expanded only once, and sizes are checked before any text is built. So references that multiply each other
+    are refused quickly.
+    """
+
+    def __init__(self, rules: dict[str, Any]) -> None:
+        self._rules = rules
+        self._expanded: dict[str, Raw] = {}
+        self._added_bytes = 0
+
+    def expanded(self, rule: Any, outer_names: tuple[str, ...] = ()) -> Raw:
+        """Return a rule as JSON without references. `outer_names` are the shared rules that contain it. Raises ValueError."""
+        added_bytes = 0
+
+        def replaced(part: Any) -> Any:
+            nonlocal added_bytes
+            if isinstance(part, list):
+                return [replaced(item) for item in part]
+            if not isinstance(part, dict):
+                return part
+            if "$ref" not in part:
+                return {name: replaced(item) for name, item in part.items()}
+            if len(part) > 1 or not isinstance(part["$ref"], str):
+                raise ValueError('a reference must have the form {"$ref": "name"}, without other fields')
+            shared = self._shared_rule(part["$ref"], outer_names)
+            added_bytes += len(shared)
+            return shared
+
+        result = replaced(rule)
+        if added_bytes > limits.REQUEST_BODY_BYTES:
+            raise ValueError(f"its references make it larger than {limits.REQUEST_BODY_BYTES:,} bytes, the limit for a value")
+        self._added_bytes += added_bytes
+        if added_bytes and self._added_bytes > _REFERENCED_BYTES:
+            raise ValueError(f"the references of the file add more than {_REFERENCED_BYTES:,} bytes in total")
+        return Raw(json_of(result))
+
+    def _shared_rule(self, name: str, outer_names: tuple[str, ...]) -> Raw:
+        if name in outer_names:
+            raise ValueError(f"the $ref {quoted(name)} is circular")
+        if name not in self._rules:
+            raise ValueError(f"the $ref {quoted(name)} is missing from $evaluators")
+        if name not in self._expanded:
+            self._expanded[name] = self.expanded(self._rules[name], (*outer_names, name))
+        return self._expanded[name]

@@ -1,0 +1,110 @@
+"""Parses the stored value of a feature flag, for the provider and for `hraft import --flags`. Nothing in this module is public.
+
+A value is a definition in flagd's format, a switch such as `on`, a percentage, or else a plain string or number.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+from math import isfinite
+from typing import Any
+
+from openfeature.contrib.tools.flagd.core import FlagdCore
+from openfeature.exception import ParseError
+
+from hraft.contrib.flag_checks import Mistake, mistakes_in, reads_targeting_key, splits_by_targeting_key
+
+#: The variant for each spelling of a boolean that typed settings accept.
+_VARIANTS = {
+    **dict.fromkeys(("true", "on", "yes", "1", "y", "t"), "on"),
+    **dict.fromkeys(("false", "off", "no", "0", "n", "f"), "off"),
+}
+_PERCENTAGE = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,2})?|\.[0-9]{1,2})\s*%")
+#: 100 %, in hundredths of a percent.
+_WHOLE = 10_000
+_NUMBER = re.compile(r"[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]+)?")
+_FIELDS = ("state", "variants", "defaultVariant", "targeting", "metadata", "description")
+
+
+class FlagValue:
+    """One version of one flag. Each has its own evaluator, so that a broken flag cannot affect the others."""
+
+    def __init__(self, name: str, value: bytes) -> None:
+        self.value = value
+        self.core = FlagdCore()
+        #: Why the value cannot be loaded, or an empty string.
+        self.problem = ""
+        #: The mistakes in a definition that was loaded.
+        self.mistakes: list[Mistake] = []
+        #: The text of a value that is neither a definition, a switch nor a percentage. `core` has no flag for such a value.
+        self.plain_text: str | None = None
+        #: The value as a number, if it is written as one. The switches `0` and `1` are numbers, too.
+        self.number: int | float | None = None
+        self.variants: dict[str, object] = {}
+        self.is_disabled = False
+        #: Whether the value is a percentage other than 0% and 100%.
+        self.is_percentage = False
+        self.splits_by_targeting_key = self.uses_targeting_key = False
+        try:
+            self._load(name, value.decode("utf-8-sig").strip())
+        except json.JSONDecodeError as error:
+            self.problem = f"it is not JSON: {error}"
+        except (ValueError, RecursionError) as error:
+            self.problem = str(error)
+
+    @property
+    def is_boolean(self) -> bool:
+        """Whether the flag is a switch, a percentage, or a definition whose variants are all booleans."""
+        return bool(self.variants) and all(isinstance(value, bool) for value in self.variants.values())
+
+    def _load(self, name: str, text: str) -> None:
+        if not text:
+            raise ValueError("it is empty; write on, off, a percentage, a string, a number, or a JSON object")
+        self.number = _number(text)
+        definition = json.loads(text) if text.startswith("{") else self._short_definition(text)
+        if definition is None:
+            self.plain_text = text
+            return
+        # flagd's format allows a description, but the library does not. The library also modifies its argument.
+        fields = {field: content for field, content in definition.items() if field != "description"}
+        try:
+            self.core.set_flags({"flags": {name: fields}})
+        except ParseError as error:
+            raise ValueError(f"it is not in flagd's format: {error.error_message or _wrong_fields(definition)}") from error
+        self.variants = definition["variants"]
+        self.mistakes = mistakes_in(definition)
+        self.is_disabled = definition["state"] == "DISABLED"
+        if not self.is_disabled:
+            rule = definition.get("targeting")
+            self.splits_by_targeting_key = splits_by_targeting_key(rule)
+            self.uses_targeting_key = self.splits_by_targeting_key or reads_targeting_key(rule)
+
+    def _short_definition(self, text: str) -> dict[str, Any] | None:
+        """Return a switch or a percentage in flagd's format, and None for any other text."""
+        switch = {"state": "ENABLED", "variants": {"on": True, "off": False}}
+        if text.lower() in _VARIANTS:
+            return {**switch, "defaultVariant": _VARIANTS[text.lower()]}
+        match = _PERCENTAGE.fullmatch(text)
+        if match is None or (weight := round(float(match[1]) * 100)) > _WHOLE:
+            return None
+        if weight in (0, _WHOLE):
+            return {**switch, "defaultVariant": "on" if weight else "off"}
+        self.is_percentage = True
+        # The weights have a fixed sum, and "on" comes first. So a larger percentage includes the users of a smaller one.
+        return {**switch, "defaultVariant": "off", "targeting": {"fractional": [["on", weight], ["off", _WHOLE - weight]]}}
+
+
+def _number(text: str) -> int | float | None:
+    if not _NUMBER.fullmatch(text) or not isfinite(float(text)):
+        return None
+    with suppress(ValueError):
+        return int(text)
+    return float(text)
+
+
+def _wrong_fields(definition: dict[str, Any]) -> str:
+    if unknown := [field for field in definition if field not in _FIELDS]:
+        return f"the field {unknown[0]!r:.80} is unknown; a flag has the fields {', '.join(_FIELDS)}"
+    return "it needs the fields state and variants"
