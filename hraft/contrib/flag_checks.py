@@ -5,16 +5,20 @@ The library reports some of these mistakes only when a user reaches them, and ot
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
 from openfeature.contrib.tools.flagd.core import FlagdCore
+from openfeature.evaluation_context import EvaluationContext
 from openfeature.exception import ErrorCode, ParseError
 
 #: The operators that print or log something when they are evaluated without arguments.
 _NOISY_OPERATORS = ("fractional", "starts_with", "ends_with", "sem_ver", "log")
 _VERSION_OPERATORS = ("=", "!=", "<", "<=", ">", ">=", "^", "~")
+#: The types that the same kind of check accepts.
+_SIMILAR_TYPES: dict[type, type] = {int: float, list: dict}
 _ARGUMENT_COUNTS = {"starts_with": 2, "ends_with": 2, "in": 2, "==": 2, "!=": 2, "===": 2, "!==": 2, "sem_ver": 3}
 
 
@@ -31,6 +35,7 @@ def mistakes_in(definition: Mapping[str, Any]) -> list[Mistake]:
     rule = definition.get("targeting")
     searches = (
         _wrong_default(definition),
+        _wrong_variants(definition["variants"]),
         _unknown_operators(rule),
         _wrong_weights(rule),
         _wrong_arguments(rule),
@@ -41,10 +46,34 @@ def mistakes_in(definition: Mapping[str, Any]) -> list[Mistake]:
 
 def splits_by_targeting_key(rule: object) -> bool:
     """Return whether a rule has a `fractional` operation that hashes the targeting key, which is the default."""
-    for operator, arguments in _operations(rule):
-        if operator == "fractional" and arguments and (isinstance(arguments[0], list) or reads_targeting_key(arguments[0])):
-            return True
+    return any(map(_is_split, _objects(rule)))
+
+
+def _is_split(part: dict[str, Any]) -> bool:
+    match part:
+        case {"fractional": [first, *_]}:
+            return isinstance(first, list) or reads_targeting_key(first)
     return False
+
+
+def failing_at_splits(name: str, rule: object) -> FlagdCore:
+    """Return an evaluator whose rule has an unknown operator in place of each split by the targeting key."""
+    return _evaluator(name, json.loads(json.dumps(rule), object_hook=lambda part: {"split": []} if _is_split(part) else part))
+
+
+def reaches_unknown_operator(core: FlagdCore, name: str, context: EvaluationContext | None = None) -> bool:
+    """Evaluate a flag, and return whether that fails because of an unknown operator."""
+    try:
+        core.resolve_boolean_value(name, False, context)
+    except Exception as error:  # A known operator can fail in any way.
+        return isinstance(error, ParseError)
+    return False
+
+
+def _evaluator(name: str, rule: object) -> FlagdCore:
+    core = FlagdCore()
+    core.set_flags({"flags": {name: {"state": "ENABLED", "variants": {"on": True}, "targeting": rule}}})
+    return core
 
 
 def reads_targeting_key(rule: object) -> bool:
@@ -85,6 +114,16 @@ def _wrong_default(definition: Mapping[str, Any]) -> Iterator[Mistake]:
         yield Mistake(f"its defaultVariant {name!r:.80} is none of its variants {list(variants)!r:.200}", ErrorCode.GENERAL)
 
 
+def _wrong_variants(variants: Mapping[str, object]) -> Iterator[Mistake]:
+    for field in ("defaultVariant", "targeting"):
+        if field in variants:
+            yield Mistake(f"the field {field} is inside its variants", is_refused=False)
+    types = {_SIMILAR_TYPES.get(type(value), type(value)) for value in variants.values() if value is not None}
+    if len(types) > 1:
+        names = ", ".join(sorted(each.__name__ for each in types))
+        yield Mistake(f"its variants have different types: {names}", ErrorCode.TYPE_MISMATCH, is_refused=False)
+
+
 def _unknown_operators(rule: object) -> Iterator[Mistake]:
     if rule and not isinstance(rule, dict):
         yield Mistake('its targeting is not an object with an operator, such as {"if": [...]}', ErrorCode.PARSE_ERROR)
@@ -107,13 +146,7 @@ def _is_operator(name: str) -> bool:
         return True
     if "." in name:  # The library would look for a group of operators, and flagd has no groups.
         return False
-    core = FlagdCore()
-    core.set_flags({"flags": {"trial": {"state": "ENABLED", "variants": {"on": True}, "targeting": {name: []}}}})
-    try:
-        core.resolve_boolean_value("trial", False)
-    except Exception as error:  # A known operator can fail in any way without its arguments.
-        return not isinstance(error, ParseError)
-    return True
+    return not reaches_unknown_operator(_evaluator("trial", {name: []}), "trial")
 
 
 def _fractions(arguments: list[Any]) -> list[Any]:
@@ -146,6 +179,10 @@ def _wrong_arguments(rule: object) -> Iterator[Mistake]:
             yield Mistake(reason, is_refused=False)
         elif operator in ("starts_with", "ends_with") and not all(isinstance(each, str | dict) for each in arguments):
             yield Mistake(f"the operator {operator!r} never matches, because it compares only strings", is_refused=False)
+        elif operator in ("starts_with", "ends_with") and all(isinstance(each, str) for each in arguments):
+            yield Mistake(f'the operator {operator!r} compares two constants; write {{"var": "NAME"}}', is_refused=False)
+        elif operator == "if" and len(arguments) > 1 and isinstance(arguments[0], list):
+            yield Mistake("the condition of an `if` is a list, so its content has no effect", is_refused=False)
 
 
 def _unknown_results(rule: object, variants: Mapping[str, object]) -> Iterator[Mistake]:

@@ -14,7 +14,7 @@ from typing import Any
 from openfeature.contrib.tools.flagd.core import FlagdCore
 from openfeature.exception import ParseError
 
-from hraft.contrib.flag_checks import Mistake, mistakes_in, reads_targeting_key, splits_by_targeting_key
+from hraft.contrib.flag_checks import Mistake, failing_at_splits, mistakes_in, reads_targeting_key, splits_by_targeting_key
 
 #: The variant for each spelling of a boolean that typed settings accept.
 _VARIANTS = {
@@ -46,7 +46,9 @@ class FlagValue:
         self.is_disabled = False
         #: Whether the value is a percentage other than 0% and 100%.
         self.is_percentage = False
-        self.splits_by_targeting_key = self.uses_targeting_key = False
+        self.uses_targeting_key = False
+        #: If the rule splits users by the targeting key, an evaluator that shows whether a context reaches such a split.
+        self.split_detector: FlagdCore | None = None
         try:
             self._load(name, value.decode("utf-8-sig").strip())
         except json.JSONDecodeError as error:
@@ -59,6 +61,12 @@ class FlagValue:
         """Whether the flag is a switch, a percentage, or a definition whose variants are all booleans."""
         return bool(self.variants) and all(isinstance(value, bool) for value in self.variants.values())
 
+    @property
+    def has_quoted_booleans(self) -> bool:
+        """Whether all variants are strings such as "on" or "false". YAML's unquoted `on` and `no` are strings, too."""
+        values = self.variants.values()
+        return bool(values) and all(isinstance(each, str) and len(each) > 1 and each.lower() in _VARIANTS for each in values)
+
     def _load(self, name: str, text: str) -> None:
         if not text:
             raise ValueError("it is empty; write on, off, a percentage, a string, a number, or a JSON object")
@@ -67,6 +75,8 @@ class FlagValue:
         if definition is None:
             self.plain_text = text
             return
+        if definition.get("state", "ENABLED") not in ("ENABLED", "DISABLED"):
+            raise ValueError(f"its state must be ENABLED or DISABLED, and not {definition['state']!r:.80}")
         # flagd's format allows a description, but the library does not. The library also modifies its argument.
         fields = {field: content for field, content in definition.items() if field != "description"}
         try:
@@ -78,8 +88,9 @@ class FlagValue:
         self.is_disabled = definition["state"] == "DISABLED"
         if not self.is_disabled:
             rule = definition.get("targeting")
-            self.splits_by_targeting_key = splits_by_targeting_key(rule)
-            self.uses_targeting_key = self.splits_by_targeting_key or reads_targeting_key(rule)
+            if splits_by_targeting_key(rule):
+                self.split_detector = failing_at_splits(name, rule)
+            self.uses_targeting_key = self.split_detector is not None or reads_targeting_key(rule)
 
     def _short_definition(self, text: str) -> dict[str, Any] | None:
         """Return a switch or a percentage in flagd's format, and None for any other text."""

@@ -37,6 +37,7 @@ with needing_extra(__name__, "openfeature"):
     from openfeature.flag_evaluation import FlagResolutionDetails, FlagValueType, Reason
     from openfeature.provider import AbstractProvider, FeatureProvider, Metadata
 
+    from hraft.contrib.flag_checks import reaches_unknown_operator
     from hraft.contrib.flag_values import FlagValue
 
 __all__ = ["HraftProvider"]
@@ -105,11 +106,16 @@ class _Flag(FlagValue):
             raise
         if result.reason is Reason.STATIC:
             self.static_results[evaluate] = result
-        elif result.reason is Reason.DEFAULT and self.splits_by_targeting_key and not (context and context.targeting_key):
+        elif not (context and context.targeting_key) and self._reaches_split(context):
+            self.split_detector = None  # One warning is enough, so later checks need no second evaluation.
             self._warn(ErrorCode.TARGETING_KEY_MISSING, f"its rule has a percentage, so {_PASS_USER}")
         if evaluate is FlagdCore.resolve_float_value and isinstance(self.variants.get(result.variant or ""), bool):
             self._warn(ErrorCode.TYPE_MISMATCH, "it has the wrong type: a check for a float gets its boolean as 0.0 or 1.0")
         return result
+
+    def _reaches_split(self, context: EvaluationContext | None) -> bool:
+        detector = self.split_detector
+        return detector is not None and reaches_unknown_operator(detector, self._name, context)
 
     def _with_string_key(self, context: EvaluationContext | None) -> EvaluationContext | None:
         """Convert a user id to a string where that is safe. The library would exclude each such user from a percentage."""

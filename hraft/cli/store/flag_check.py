@@ -36,6 +36,8 @@ class FlagCheck:
                 continue
             for mistake in flag.mistakes:
                 warn(f"the flag {quoted(name)} has a mistake: {mistake.reason}")
+            if flag.has_quoted_booleans:
+                warn(f"the variants of {quoted(name)} are strings; for a boolean flag, write true and false without quotes")
             if flag.plain_text is not None:
                 self._plain_flags[self._prefix + name] = flag
                 if flag.number is None:
@@ -60,10 +62,23 @@ class FlagCheck:
                 f"the file would replace a switch or percentage with a plain string or number, so nothing was written: "
                 f"{', '.join(map(quoted, switches))}. Correct the file, or change the type of a flag with `hraft put`"
             )
+        if not self._prefix.endswith(b"flags/"):
+            self._check_prefix(values, stored, set(deletions))
+
+    def _check_prefix(self, values: Mapping[bytes, bytes], stored: Sequence[KeyValue], deletions: set[bytes]) -> None:
+        """Look for signs that the prefix is that of the settings. A setting cannot be told from a plain string or number."""
+        folder = self._prefix + b"flags/"
         if any(pair.key.startswith(folder) and pair.key not in values for pair in stored):
             self._warn(f"the store has keys below {quoted(folder)}; if that is the provider's prefix, pass it as --prefix")
-        if deletions and not self._prefix.endswith(b"flags/"):
-            self._warn(f"--prune takes each key below {quoted(self._prefix)} for a flag, including {quoted(deletions[0])}")
+        setting = next((pair.key for pair in stored if pair.key in deletions and not _parsed(pair.value).variants), None)
+        if setting is None:
+            return
+        if values and not any(pair.key in values for pair in stored):
+            raise ValueError(
+                f"--prune would delete {quoted(setting)}, which may be a setting, and none of the file's flags is stored there; "
+                "nothing was written. Check that --prefix is the provider's prefix, and first import without --prune"
+            )
+        self._warn(f"--prune takes each key below {quoted(self._prefix)} for a flag, including {quoted(setting)}")
 
     def _breaks_switch(self, stored: KeyValue) -> bool:
         new = self._plain_flags.get(stored.key)

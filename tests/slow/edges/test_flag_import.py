@@ -88,8 +88,8 @@ def test_a_plain_table_has_short_values_and_definitions_and_its_strings_are_list
 @pytest.mark.parametrize("kind", ["json", "csv"])
 def test_importing_an_export_changes_nothing(node, kind):
     node.set({"web/flags/a": json.dumps(SWITCH, indent=1), "web/flags/flags": "On\n", "web/flags/x/y": "1.10"})
-    exported, _ = run(node, "export", "--prefix", "web/flags/", "--format", kind)
-    _, printed = run(node, "import", "-", "--format", kind, *FLAGS, "--prune", stdin=exported.stdout_bytes)
+    _, exported = run(node, "export", "--prefix", "web/flags/", "--format", kind)
+    _, printed = run(node, "import", "-", "--format", kind, *FLAGS, "--prune", stdin=exported.encode())
     assert "0 keys changed, 3 unchanged, 0 deleted\n" == printed
 
 
@@ -167,3 +167,14 @@ def test_a_missing_library_names_the_extra(node, monkeypatch):
     result, _ = node.imports({}, *FLAGS)
     assert 2 == result.exit_code
     assert "the extra `openfeature`" in result.stderr
+
+
+def test_a_first_import_with_a_short_prefix_does_not_prune_the_settings(node):
+    node.set(stored := {"web/size": "20"})
+    result, _ = node.imports(DOCUMENT, "--prefix", "web/", "--flags", "--prune")
+    assert (2, stored) == (result.exit_code, node.values("web/"))
+
+
+def test_words_of_yaml_as_the_values_of_variants_get_a_warning(node):
+    result, _ = run(node, "import", "-", "--format=yaml", *FLAGS, stdin=b"a: {state: ENABLED, variants: {on: yes, off: no}}")
+    assert "the variants of 'a' are strings" in result.stderr

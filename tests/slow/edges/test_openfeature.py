@@ -141,6 +141,10 @@ HALVES = {"fractional": [["on", 1], ["off", 1]]}
         ({"defaultVariant": 0}, "not a string"),
         ({"defaultVariant": "Off", "targeting": HALVES}, "'Off' is none of its variants"),
         ({"variants": {"off": "false"}}, "wrong type"),
+        ({"variants": {"on": "ture", "off": False}}, "different types"),
+        ({"variants": {"off": False, "defaultVariant": "off"}}, "inside its variants"),
+        ({"targeting": {"if": [{"ends_with": ["email", "org"]}, "on"]}}, "two constants"),
+        ({"targeting": {"if": [[EMAIL], "on"]}}, "is a list"),
         ({"targeting": {"if": [{"endswith": [EMAIL, "org"]}, "on"]}}, "unknown operator 'endswith'"),
         ({"targeting": {"if": [{"sem_ver": ["1", "==", "1"]}, "on"]}}, "unknown operator '=='"),
         ({"targeting": {"if": [{"$ref": "staff"}, "on"]}}, "$ref"),
@@ -187,7 +191,14 @@ def test_a_right_flag_logs_nothing(flags, caplog, fields):
     assert [] == caplog.messages
 
 
-@pytest.mark.parametrize("value", ["50%", definition(targeting=HALVES)])
+def test_an_anonymous_user_who_reaches_no_percentage_gets_no_warning(flags, caplog):
+    flags.put(f=definition(targeting={"if": [EMAIL, HALVES]}))
+    assert ((False, None), []) == (flags.check("f"), caplog.messages)
+
+
+@pytest.mark.parametrize(
+    "value", ["50%", definition(targeting=HALVES), definition(targeting={"fractional": [{"cat": ["f", KEY]}, ["on"]]})]
+)
 def test_a_percentage_without_a_user_warns_once(flags, caplog, value):
     flags.put(f=value)
     assert flags.check("f") == flags.check("f")
