@@ -49,6 +49,10 @@ TRANSACTION_KEYS_COUNT = 4_000
 TRANSACTION_BYTES = 4 * 1024 * 1024
 #: The maximum number of keys that one transaction may delete.
 DELETE_KEYS_COUNT = 5_000
+#: The limits of a prefix that `hraft history --enable` records: the changes of each key, and the size of all changes. They travel
+#: in the log's command, so a later release may use other values.
+JOURNAL_CHANGES_COUNT = 20
+JOURNAL_BYTES = 8 * 1024 * 1024
 #: The maximum number of leases, for all clients together. From feature level 2 on, this excludes the leases that were created for
 #: keys with a time to live.
 LEASES_COUNT = 100_000

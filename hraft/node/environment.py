@@ -58,8 +58,8 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     timing: Timing = Timing()
     snapshot_policy: SnapshotPolicy = SnapshotPolicy()
     precautions: BackgroundChecks = BackgroundChecks()
-    #: The highest feature level (version of the log's command format) that this node supports. The simulator lowers it to imitate
-    #: nodes of earlier releases.
+    #: The feature level (version of the log's command format) to which this node raises its cluster without being asked. The
+    #: simulator lowers it to imitate nodes of earlier releases.
     feature_level: int = FEATURE_LEVEL
 
 

@@ -5,7 +5,7 @@ All APIs of a node express their requests as plans (`hraft.web.plans`), so this 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Literal, NamedTuple, TypeVar, cast
 
 from msgspec.structs import replace
@@ -58,10 +58,9 @@ class LoggedWrite(NamedTuple):
 class LoggingExecutor(Executor):
     """An executor for a single request, which records the request's user and writes for the access log."""
 
-    def __init__(self, node: NodeService, scheduler: Scheduler, handler: Handler) -> None:
-        super().__init__(node, scheduler)
+    def __init__(self, node: NodeService, scheduler: Scheduler, wall_seconds: Callable[[], float], handler: Handler) -> None:
+        super().__init__(node, scheduler, wall_seconds)
         self._handler = handler
-        self.user = ""
         #: The recorded writes, keyed by `id(command)` so that each command is recorded only once. A command passes through
         #: `execute` twice if its plan asks for a redirect but this node turns out to be the leader.
         self._writes: dict[int, LoggedWrite] = {}
