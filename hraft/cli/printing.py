@@ -86,11 +86,12 @@ class Printing:
         rows: Iterable[Sequence[str]],
         colour_of: ColourOf = lambda row: None,
         is_last_cut: bool = False,
+        keeps_columns: bool = False,
     ) -> None:
         """Write a table: aligned and with a header row on a terminal, otherwise as tab-separated values without a header.
 
-        The last columns are omitted if the terminal is too narrow for them. With `is_last_cut`, the last column is cut off at the
-        edge of the terminal.
+        The last columns are omitted if the terminal is too narrow for them, except with `keeps_columns`. With `is_last_cut`, the
+        last column is cut off at the edge of the terminal.
         """
         if not self.is_terminal:
             for row in rows:
@@ -101,7 +102,7 @@ class Printing:
         # Cells wider than `most` do not count for the column width. Such a cell shifts only the rest of its own row.
         most = max(room // 2, *map(_width, columns))
         widths = [max(width for width in map(_width, column) if width <= most) for column in zip(*cells, strict=True)]
-        while len(widths) > _NEEDED_COLUMNS_COUNT and sum(widths) + 2 * len(widths) - 2 > room:
+        while not keeps_columns and len(widths) > _NEEDED_COLUMNS_COUNT and sum(widths) + 2 * len(widths) - 2 > room:
             widths.pop()
         with output():
             for number, row in enumerate(cells):
@@ -132,11 +133,11 @@ def output() -> Iterator[None]:
         raise OutputFailed(f"cannot write the output: {error.strerror or error}") from error
 
 
-def print_error(text: str) -> None:
+def print_error(text: str, is_red: bool = True) -> None:
     """Write a line to stderr. A failed write is ignored, because the exit code still reports the problem."""
     text = printable(text)
     try:
-        click.echo(click.style(text, fg="red") if has_colours(sys.stderr) else text, err=True)
+        click.echo(click.style(text, fg="red") if is_red and has_colours(sys.stderr) else text, err=True)
     except OSError:
         discard(sys.stderr)
 

@@ -191,7 +191,7 @@ async def write_batch(client: Client, batch: list[Put], on_change: OnChange = la
     return sum(change is not None for change in await _compare(client, batch, on_change))
 
 
-async def delete_in_parts(session: Session, client: Client, prefix: bytes) -> tuple[int, int]:
+async def delete_in_parts(session: Session, client: Client, prefix: bytes, on_change: OnChange) -> tuple[int, int]:
     """Delete all keys with a prefix, page by page in a single pass.
 
     Return the number of deleted keys and the last revision. An error is raised as PartlyWritten if any key may have been deleted
@@ -212,6 +212,8 @@ async def delete_in_parts(session: Session, client: Client, prefix: bytes) -> tu
                 end = last + b"\0" if len(last) < limits.KEY_BYTES else prefix_end(last)
                 result = await client.delete_range(page.pairs[0].key, end)
                 revision = result.revision
+                if result.deleted_count:
+                    on_change(revision)
                 tally.add(result.deleted_count)
                 advance(result.deleted_count)
                 if page.next is None:

@@ -44,20 +44,22 @@ def can_be_pruned(prefix: str) -> bool:
     return bool(prefix) and not prefix[-1].isalnum()
 
 
-def hint_at_undo(session: Session, prefix: str, keys: Collection[bytes], revision: int) -> None:
-    """Print the commands that undo an import by resetting its prefix to `revision`.
+def folder_of(prefix: str, keys: Collection[bytes]) -> str:
+    """Return the prefix with which to undo a command. `keys` are the keys of an imported file, including `prefix`."""
+    if can_be_pruned(prefix) or not keys:
+        return prefix
+    return max(prefix, _common_folder(keys), key=len)
 
-    `keys` are the imported file's keys, including the prefix.
-    """
+
+def hint_at_export(session: Session, work: str, prefix: str, revision: int) -> None:
+    """Print the commands that undo an "import" or a "deletion" (`work`) by resetting its prefix to `revision`."""
     if session.printing.is_json:
         return
-    if not can_be_pruned(prefix):
-        prefix = max(prefix, _common_folder(keys), key=len)
     hraft, file = hraft_command(session), f"before-{revision}.json"
     option = f" --prefix {quote(prefix)}" if prefix else ""
     scope = f"with the prefix {quote(prefix)}" if prefix else "of the whole store"
     prune, rest = (" --prune", "") if can_be_pruned(prefix) else ("", " (new keys stay until you delete them)")
-    print_error(f"hraft: to undo this import and all later changes of the keys {scope}{rest}:")
+    print_error(f"hraft: to undo this {work} and all later changes of the keys {scope}{rest}:")
     print_error(f"  {hraft} export{option} --revision {revision} > {file}")
     print_error(f"  {hraft} import {file}{option}{prune}")
 

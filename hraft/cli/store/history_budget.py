@@ -6,11 +6,10 @@ from collections.abc import Mapping, Sequence
 
 from hraft import limits
 from hraft.cli.store.key_files.entries import Warn
+from hraft.cli.store.prefix_reading import read_each
 from hraft.client.client import Client
-from hraft.client.errors import Forbidden, Refused
-from hraft.client.results import GetDone, KeyValue
-from hraft.client.transactions import Get
-from hraft.errors import ResultTooLarge
+from hraft.client.errors import Forbidden
+from hraft.client.results import KeyValue
 from hraft.kv.history import EVENT_BYTES
 
 
@@ -39,21 +38,10 @@ class HistoryBudget:
         """
         if self._fits([EVENT_BYTES + len(key) + len(value) + limits.REQUEST_BODY_BYTES for key, value in values.items()]):
             return
-        keys, sizes = list(values), list[int]()
-        part_count = limits.TRANSACTION_OPERATIONS_COUNT
-        while part := keys[len(sizes) : len(sizes) + part_count]:
-            try:
-                result = await client.txn(then=[Get(key) for key in part])
-            except Forbidden:
-                return  # The import itself will be forbidden too, and its error names the missing permission.
-            except Refused as error:
-                if error.code != ResultTooLarge.code or len(part) == 1:
-                    raise
-                part_count = len(part) // 2
-                continue
-            present = {pair.key: pair for done in result.results if isinstance(done, GetDone) for pair in done.pairs}
-            sizes += [_change_bytes(key, values[key], present.get(key)) for key in part]
-            part_count = min(2 * part_count, limits.TRANSACTION_OPERATIONS_COUNT)
+        try:
+            sizes = [_change_bytes(key, values[key], stored) async for key, stored in read_each(client, list(values))]
+        except Forbidden:
+            return  # The import itself will be forbidden too, and its error names the missing permission.
         self._check_sizes(sizes)
 
     def _fits(self, sizes: Sequence[int]) -> bool:

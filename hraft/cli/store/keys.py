@@ -187,7 +187,10 @@ def delete(
 
     async def body(client: Client) -> tuple[int, int]:
         if prefix is not None and in_parts:
-            return await delete_in_parts(session, client, bytes_of(prefix))
+            from hraft.cli.history.undo_hint import hinting_at_undo  # Loaded lazily, so that `get` and `put` start faster.
+
+            async with hinting_at_undo(session, client, "deletion", prefix) as on_change:
+                return await delete_in_parts(session, client, bytes_of(prefix), on_change)
         if prefix is not None:
             result = await client.delete_prefix(bytes_of(prefix), all_keys=is_agreed)
             return result.deleted_count, result.revision

@@ -1,19 +1,21 @@
-"""Reads all keys with a prefix as they are at one revision, for export, import and ls."""
+"""Reads many keys for export, import, ls and undo: all keys with a prefix at one revision, or a list of keys."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
 from msgspec.structs import replace
 
+from hraft import limits
 from hraft.cli.session import Session
 from hraft.cli.store.key_files.entries import Warn
 from hraft.cli.store.progress import progress
 from hraft.client.client import Client
 from hraft.client.errors import Compacted, Refused
-from hraft.client.results import KeyValue, Page
-from hraft.errors import HraftError
+from hraft.client.results import GetDone, KeyValue, Page
+from hraft.client.transactions import Get
+from hraft.errors import HraftError, ResultTooLarge
 
 
 async def read_prefix(session: Session, client: Client, prefix: bytes, work: str, warn: Warn) -> tuple[list[KeyValue], int]:
@@ -70,6 +72,24 @@ async def items_at(client: Client, prefix: bytes, revision: int, **options: Any)
             yield pair
         if (after := page.next) is None:
             return
+
+
+async def read_each(client: Client, keys: Sequence[bytes]) -> AsyncIterator[tuple[bytes, KeyValue | None]]:
+    """Yield each key with its record, or with None if the key does not exist. The keys may be read at different revisions."""
+    read_count, part_count = 0, limits.TRANSACTION_OPERATIONS_COUNT
+    while part := keys[read_count : read_count + part_count]:
+        try:
+            result = await client.txn(then=[Get(key) for key in part])
+        except Refused as error:
+            if error.code != ResultTooLarge.code or len(part) == 1:
+                raise
+            part_count = len(part) // 2
+            continue
+        present = {pair.key: pair for done in result.results if isinstance(done, GetDone) for pair in done.pairs}
+        for key in part:
+            yield key, present.get(key)
+        read_count += len(part)
+        part_count = min(2 * part_count, limits.TRANSACTION_OPERATIONS_COUNT)
 
 
 async def _next_page(client: Client, prefix: bytes, after: bytes, revision: int) -> Page:

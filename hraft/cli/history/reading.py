@@ -1,0 +1,109 @@
+"""Reads past changes from /v1/history."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from hraft.cli.printing import field_bytes
+from hraft.cli.session import Session
+from hraft.cli.store.hints import hraft_command
+from hraft.client.client import Client
+from hraft.client.errors import Refused
+from hraft.client.wire.encoding import Pair, query_of
+from hraft.client.wire.messages import Request, check_success
+from hraft.errors import HraftError
+from hraft.operating_system.shell import quote
+
+PATH = "/v1/history"
+
+
+class Selection(NamedTuple):
+    """One key, or all keys with a prefix."""
+
+    name: bytes
+    is_prefix: bool
+
+    def undo_command(self, session: Session, revisions: list[int]) -> str:
+        """Return the command line that undoes these revisions of the selected keys."""
+        words = [quote(self.name.decode("utf-8", "surrogateescape")), *map(str, revisions)]
+        if self.is_prefix:
+            words.insert(0, "--prefix")
+        elif self.name.startswith(b"-"):
+            words.insert(0, "--")
+        return f"{hraft_command(session)} undo {' '.join(words)}"
+
+
+class PastChange:
+    """The change of one key. `ValueChangeDocument` in `hraft.web.store.history` describes the fields."""
+
+    def __init__(self, document: dict[str, Any]) -> None:
+        self.document = document
+        self.revision: int = document["revision"]
+        self.key = field_bytes(document, "key")
+        self.old = _optional_bytes(document, "old")
+        self.new = _optional_bytes(document, "new")
+        self.user: str | None = document["user"]
+        self.time_seconds: int | None = document["time_seconds"]
+        self.had_lease: bool = document["had_lease"]
+        self.expires: bool = document["expires"]
+        self.is_dropped: bool = document["dropped"]
+        self.is_at_limit: bool = document["at_limit"]
+        self.is_from_journal: bool = document["source"] == "journal"
+
+
+def _optional_bytes(document: dict[str, Any], name: str) -> bytes | None:
+    return field_bytes(document, name) if name in document or f"{name}_base64" in document else None
+
+
+class PastChanges(NamedTuple):
+    #: The changes, newest first.
+    changes: list[PastChange]
+    #: The store's revision when the read began.
+    revision: int
+    #: Changes up to this revision may be missing.
+    since_revision: int
+    #: The documents of the journals that contain at least some of the keys.
+    journals: list[dict[str, Any]]
+
+
+async def read_changes(
+    session: Session,
+    client: Client,
+    selection: Selection,
+    since: int = 0,
+    is_enough: Callable[[list[PastChange]], bool] = lambda changes: False,
+) -> PastChanges:
+    """Read the changes after the revision `since`, page by page, until `is_enough` returns true for them."""
+    query: list[Pair] = [("prefix" if selection.is_prefix else "key", selection.name), ("since", str(since))]
+    page = first = await read_page(session, client, query)
+    changes: list[PastChange] = []
+    since_revision = 0
+    while True:
+        changes += map(PastChange, page["changes"])
+        since_revision = max(since_revision, page["since_revision"])  # The history can shrink between two pages.
+        if not page["more"] or is_enough(changes):
+            return PastChanges(changes, first["revision"], since_revision, first["journals"])
+        page = await read_page(session, client, [*query, ("before", str(changes[-1].revision)), ("after", changes[-1].key)])
+
+
+async def read_page(session: Session, client: Client, query: list[Pair]) -> Any:
+    """Return the document of one response."""
+    with naming_old_node(session):
+        return json.loads(check_success(await client._call(Request("GET", PATH, query_of(query), is_slow=True))).body)
+
+
+@contextmanager
+def naming_old_node(session: Session) -> Iterator[None]:
+    """Explain the error of a node that does not have the route."""
+    try:
+        yield
+    except Refused as error:
+        if error.code != "not_found":
+            raise
+        raise HraftError(
+            f"the node at {session.caller.last_url} has no history of keys; upgrade it to hraft 0.10 or later. "
+            "Until then, `hraft export --revision` reads earlier values"
+        ) from error

@@ -1,0 +1,178 @@
+"""The subcommand undo. It runs in the client, with the user's ordinary permissions."""
+
+from __future__ import annotations
+
+import re
+import sys
+from contextlib import suppress
+from typing import Final
+
+import click
+
+from hraft.cli.history.listing import list_changes, note, shown_values
+from hraft.cli.history.reading import Selection, read_changes
+from hraft.cli.history.undo_plan import Reversal, UndoPlan, UndoRefused, plan_undo
+from hraft.cli.printing import counted, field, shown
+from hraft.cli.session import USAGE, Session, bytes_of, pass_session
+from hraft.cli.store.bulk_write import batches, check_permissions, fits_into_transaction, reporting
+from hraft.cli.store.hints import hint_at_prefix
+from hraft.cli.store.key_files.entries import quoted
+from hraft.client.client import Client
+from hraft.client.errors import ConditionFailed, KeyNotFound
+from hraft.client.transactions import Compare, Comparison, Delete, Put, to_bytes
+from hraft.errors import HraftError
+
+#: The number of changes that are shown if the user names no revision, and the number of obstacles in an error message.
+_SHOWN_COUNT: Final = 10
+
+
+@click.command("undo")
+@click.argument("words", nargs=-1, metavar="[KEY] [REVISION]...")
+@click.option("--prefix", help="Put back the keys with this prefix, in place of one KEY.")
+@click.option("--dry-run", "is_dry_run", is_flag=True, help="Print the keys that would change, and write nothing.")
+@click.option("--partial", "is_partial", is_flag=True, help="Skip the keys that cannot be put back, and put back the others.")
+@pass_session
+def undo(session: Session, words: tuple[str, ...], prefix: str | None, is_dry_run: bool, is_partial: bool) -> None:
+    """Undo the changes that each REVISION made to KEY, or to the keys with a prefix.
+
+    `hraft history` lists the revisions. Without a REVISION, this command only shows the latest changes, and exits with code 2.
+
+    Nothing is written, and the exit code is 5, if a key was changed again, has or had a lease, or is a job checkpoint. To undo
+    later changes as well, name their revisions, too. Keys that are already back are skipped, so a second run is safe. Up to 128
+    keys are written atomically. No settings model is validated.
+    """
+    if prefix is None and words:
+        name, *numbers = words
+    else:
+        name, numbers = prefix or "", list(words)
+    if not name:
+        raise click.UsageError("pass a KEY, or a --prefix that is not empty, as in: hraft undo web/page_size 4712")
+    for number in numbers:
+        if not re.fullmatch(r"[1-9][0-9]{0,17}", number):
+            raise click.UsageError(
+                f"{number!r} is not a revision; pass one KEY or --prefix, and then numbers from `hraft history`"
+            )
+    selection = Selection(bytes_of(name), is_prefix=prefix is not None)
+    if not numbers:
+        _suggest(session, selection, name)
+        sys.exit(USAGE)
+    session.run(lambda client: _undo(session, client, selection, set(map(int, numbers)), is_dry_run, is_partial))
+
+
+def _suggest(session: Session, selection: Selection, name: str) -> None:
+    changes = session.run(lambda client: list_changes(session, client, selection, _SHOWN_COUNT))
+    if not changes:
+        hint_at_prefix(session, name, "undo --prefix", is_key=not selection.is_prefix)
+        note(session, "nothing was written; pass a KEY or a --prefix, and then a revision")
+        return
+    newest = [change for change in changes if change.revision == changes[0].revision]
+    if len(newest) == 1:
+        selection = Selection(newest[0].key, is_prefix=False)
+    note(session, f"nothing was written; to undo the newest change: {selection.undo_command(session, [newest[0].revision])}")
+
+
+async def _undo(
+    session: Session, client: Client, selection: Selection, revisions: set[int], is_dry_run: bool, is_partial: bool
+) -> None:
+    past = await read_changes(session, client, selection, min(revisions) - 1)
+    plan = await plan_undo(client, selection, past, revisions)
+    if plan.obstacles and not (is_partial and (plan.reversals or plan.unchanged_keys)):
+        raise _refusal(plan)
+    for obstacle in plan.obstacles:
+        session.warn(f"skipped: {obstacle}")
+    for warning in plan.warnings:
+        session.warn(warning)
+    await check_permissions(session, client, [Put(reversal.key, b"") for reversal in plan.reversals])
+    written = {} if is_dry_run else await _write(session, client, plan.reversals)
+    _print_result(session, plan, is_dry_run)
+    restored = {each.key: written[each.key] for each in plan.reversals if each.current is None and not is_dry_run}
+    if restored and max(written.values()) - past.revision > len(set(written.values())):  # Another client has written meanwhile.
+        await _warn_of_new_deletions(session, client, selection, past.revision, restored)
+
+
+def _refusal(plan: UndoPlan) -> UndoRefused:
+    reasons = plan.obstacles[:_SHOWN_COUNT]
+    if len(plan.obstacles) > _SHOWN_COUNT:
+        reasons.append(f"and {len(plan.obstacles) - _SHOWN_COUNT} more")
+    if plan.reversals:
+        reasons.append(f"--partial puts back the other {counted(len(plan.reversals), 'key')}")
+    return UndoRefused(f"nothing was undone: {'; '.join(reasons)}")
+
+
+async def _write(session: Session, client: Client, reversals: list[Reversal]) -> dict[bytes, int]:
+    """Write the keys in one transaction if they fit, and otherwise in parts. Return the revision of each key's write."""
+    if reversals and fits_into_transaction(_operations(reversals), _guards(reversals)):
+        parts = [reversals]
+    else:
+        by_key = {reversal.key: reversal for reversal in reversals}
+        puts = [Put(reversal.key, reversal.wanted or b"") for reversal in reversals]
+        parts = [[by_key[to_bytes(put.key)] for put in batch] for batch in batches(puts)]
+    if len(parts) > 1:
+        session.warn("the changes do not fit into one transaction, so programs can see a partial undo until it has finished")
+    written: dict[bytes, int] = {}
+    with reporting(session, len(reversals), "put back", "put back") as tally:
+        for part in parts:
+            tally.pending_count = len(part)
+            revision = await _write_part(client, part)
+            written.update((reversal.key, revision) for reversal in part)
+            tally.add(len(part))
+    return written
+
+
+async def _write_part(client: Client, part: list[Reversal]) -> int:
+    key, _, wanted, mod_revision = part[0]
+    if len(part) == 1 and wanted is not None:  # A large binary value fits into a put, but not into a transaction.
+        with suppress(ConditionFailed, KeyNotFound):
+            return (await client.put(key, wanted, if_revision=mod_revision or None, if_absent=not mod_revision)).revision
+    else:
+        result = await client.txn(_guards(part), _operations(part))
+        if result.succeeded:
+            return result.revision
+    raise UndoRefused("another client has just changed a key, so the write was refused; run the command again to see which")
+
+
+def _guards(reversals: list[Reversal]) -> list[Comparison]:
+    return [Compare(reversal.key).mod_revision == reversal.mod_revision for reversal in reversals]
+
+
+def _operations(reversals: list[Reversal]) -> list[Put | Delete]:
+    return [Delete(each.key) if each.wanted is None else Put(each.key, each.wanted) for each in reversals]
+
+
+async def _warn_of_new_deletions(
+    session: Session, client: Client, selection: Selection, read_revision: int, restored: dict[bytes, int]
+) -> None:
+    """Warn of each restored key that was created and deleted again during this command.
+
+    No guard can detect that case, because an absent key has no revision. `restored` has the revision of each key's write.
+    """
+    try:
+        past = await read_changes(session, client, selection, read_revision)
+    except HraftError as error:
+        session.warn(f"the keys are back, but the history cannot be checked for concurrent deletions: {error}")
+        return
+    for change in past.changes:
+        if change.new is None and change.revision < restored.get(change.key, 0):
+            session.warn(
+                f"{quoted(change.key)} was put back, although another client has just deleted it again, "
+                f"at revision {change.revision}; check whether the key should exist"
+            )
+
+
+def _print_result(session: Session, plan: UndoPlan, is_dry_run: bool) -> None:
+    printing = session.printing
+    if printing.is_json:
+        for key, _, wanted, _ in plan.reversals:
+            if wanted is None:
+                printing.document({"change": "deleted", **field("key", key)})
+            else:
+                printing.document({"change": "restored", **field("key", key), **field("value", wanted)})
+        printing.document({"changed": len(plan.reversals), "unchanged": len(plan.unchanged_keys), "skipped": len(plan.obstacles)})
+        return
+    if plan.reversals:
+        rows = [(shown(each.key), *shown_values(each.current, each.wanted)) for each in plan.reversals]
+        printing.table(("KEY", "FROM", "TO"), rows)
+    line = f"{counted(len(plan.reversals), 'key')} {'would be put back' if is_dry_run else 'put back'}"
+    if plan.unchanged_keys:
+        line += f", {len(plan.unchanged_keys)} already back"
+    printing.line(line)

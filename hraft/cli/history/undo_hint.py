@@ -1,0 +1,59 @@
+"""Prints how to undo an import, or a deletion in parts. Each of them can have several revisions."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager, suppress
+
+from hraft.cli.history.reading import Selection, read_changes
+from hraft.cli.history.undo_plan import plan_undo
+from hraft.cli.printing import print_error
+from hraft.cli.session import Session, bytes_of
+from hraft.cli.store.bulk_write import OnChange
+from hraft.cli.store.hints import folder_of, hint_at_backup, hint_at_export
+from hraft.cli.store.history_budget import HistoryBudget
+from hraft.client.client import Client
+from hraft.errors import HraftError
+
+
+@asynccontextmanager
+async def hinting_at_undo(
+    session: Session, client: Client, work: str, prefix: str, keys: Collection[bytes] = (), budget: HistoryBudget | None = None
+) -> AsyncIterator[OnChange]:
+    """Yield a function that collects the revisions of a block, and print a hint to stderr when the block ends.
+
+    The hint is `hraft undo` if that command would succeed now. Otherwise, the hint resets the prefix with an export. That is also
+    the hint after an error or Ctrl-C, because the revision of the last write may then be unknown.
+
+    `work` is "import" or "deletion". `keys` are the keys of an imported file, including the prefix.
+    """
+    revisions: list[int] = []
+    folder = folder_of(prefix, keys)
+    command = None
+    try:
+        yield revisions.append
+        if revisions and not session.printing.is_json and not (budget and budget.is_exceeded):
+            with suppress(HraftError):
+                if folder:
+                    command = await _working_command(session, client, Selection(bytes_of(folder), is_prefix=True), revisions)
+                elif len(keys) == 1:
+                    command = await _working_command(session, client, Selection(min(keys), is_prefix=False), revisions)
+    finally:
+        if command is not None:
+            print_error(f"hraft: to undo this {work}:")
+            print_error(f"  {command}")
+        elif revisions and budget and budget.is_exceeded:
+            hint_at_backup(session, revisions[0] - 1)
+        elif revisions:
+            hint_at_export(session, work, folder, revisions[0] - 1)
+
+
+async def _working_command(session: Session, client: Client, selection: Selection, revisions: list[int]) -> str | None:
+    past = await read_changes(session, client, selection, revisions[0] - 1)
+    named = set(revisions)
+    changed_keys = {change.key for change in past.changes if change.revision in named}
+    if len(changed_keys) == 1 and revisions[0] > past.since_revision:
+        selection = Selection(changed_keys.pop(), is_prefix=False)
+    plan = await plan_undo(client, selection, past, named)
+    command = selection.undo_command(session, revisions)
+    return command if command.isprintable() and not plan.obstacles else None
