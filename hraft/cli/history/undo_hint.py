@@ -36,7 +36,7 @@ async def hinting_at_undo(
             with suppress(HraftError):
                 if folder:
                     command = await _working_command(session, client, Selection(bytes_of(folder), is_prefix=True), revisions)
-                elif len(keys) == 1:
+                elif len(keys) == 1 and b"\0" not in min(keys):
                     command = await _working_command(session, client, Selection(min(keys), is_prefix=False), revisions)
     finally:
         if command is not None:
@@ -52,8 +52,8 @@ async def _working_command(session: Session, client: Client, selection: Selectio
     past = await read_changes(session, client, selection, revisions[0] - 1)
     named = set(revisions)
     changed_keys = {change.key for change in past.changes if change.revision in named}
-    if len(changed_keys) == 1 and revisions[0] > past.since_revision:
+    # No argument of a command can contain a NUL byte.
+    if len(changed_keys) == 1 and b"\0" not in min(changed_keys) and revisions[0] > past.since_revision:
         selection = Selection(changed_keys.pop(), is_prefix=False)
     plan = await plan_undo(client, selection, past, named)
-    command = selection.undo_command(session, revisions)
-    return command if command.isprintable() and not plan.obstacles else None
+    return None if plan.obstacles else selection.undo_command(session, revisions)

@@ -24,6 +24,7 @@ class Node(Calls):
         super().__init__(self, None)
         self.site = GuardedSite()
         self.who = who
+        self.last_url = "http://a:1"
         self.requests = []
         self.before = {}
 
@@ -40,7 +41,7 @@ class Node(Calls):
         target = f"{request.path}?{request.query}"
         if (request.method, request.path) == ("GET", "/v1/kv") and "limit=" not in request.query:
             target += "&limit=10"
-        reply = self.site.ask(request.method, target, request.body, Authorization=EVERYBODY[self.who])
+        reply = self.site.ask(request.method, target, request.body, Authorization=EVERYBODY[self.who], **dict(request.headers))
         return Response("http://a:1", reply.status, reply.headers, reply.body)
 
     def change(self, method, target, body=None):

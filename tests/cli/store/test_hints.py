@@ -20,18 +20,30 @@ def directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
+@pytest.fixture(params=["undo", "export"])
+def way(request, monkeypatch):
+    """The subcommand of the hint. A node of 0.9 has no route for `hraft undo`."""
+    if request.param == "export":
+        monkeypatch.setattr("hraft.cli.history.reading.PATH", "/v1/unknown")
+    return request.param
+
+
 def stored(node):
     return {key: (record.value, record.lease) for key, record in node.site.node.state_machine.range()}
 
 
 def commands(result):
-    """Return the arguments of both commands as bash passes them."""
+    """Return the arguments of the commands as bash passes them."""
     lines = [line for line in result.stderr.splitlines() if line.startswith("  hraft")]
     scripts = ["exec 3>&1; hraft() { printf '%s\\0' \"$@\" >&3; }\n" + line for line in lines]
     return [os.fsdecode(subprocess.check_output(["bash", "-c", script])).split("\0")[:-1] for script in scripts]
 
 
-def undo(node, result):
+def undo(node, result, way="export"):
+    if way == "undo":
+        [words] = commands(result)
+        assert 0 == run(node, *words)[0].exit_code
+        return
     export, imports = commands(result)
     [name] = os.listdir()
     with open(name, "w", encoding="utf-8") as file:
@@ -45,41 +57,65 @@ def undo(node, result):
     [{"0000": "2", "new": "2"}, numbered(70, "", "2"), numbered(135, "", "2"), {"0001": "x" * 3000}],
     ids=["few", "one transaction", "parts", "large"],
 )
-def test_each_way_of_writing_is_undone(pairs, prune, monkeypatch):
+def test_each_way_of_writing_is_undone(pairs, prune, way, monkeypatch):
     monkeypatch.setattr("hraft.cli.store.bulk_write._BATCH_BYTES", 2000)
     node = Node("writer")
     node.set(numbered(12))
     before = stored(node)
-    undo(node, node.imports(pairs, "--prefix", "p/", *prune)[0])
+    undo(node, node.imports(pairs, "--prefix", "p/", *prune)[0], way)
     assert before == stored(node)
 
 
 @pytest.mark.parametrize("prune", [(), ("--prune",)])
-def test_a_key_that_is_not_text_is_kept_or_brought_back(prune):
+def test_a_key_that_is_not_text_is_kept_or_brought_back(prune, way):
     node = Node("writer")
     node.set({"p/": "folder", "p/a": "1", "p/empty": ""})
     node.change("PUT", "/v1/kv/p/%FF", b"\xfe")
     before = stored(node)
-    undo(node, node.imports({"a": "2", "new": "2"}, "--prefix", "p/", *prune)[0])
+    undo(node, node.imports({"a": "2", "new": "2"}, "--prefix", "p/", *prune)[0], way)
     assert before == stored(node)
 
 
-def test_deletions_in_parts_are_undone():
+def test_deletions_in_parts_are_undone(way):
     node = Node("writer")
     node.set(numbered(130))
     before = stored(node)
-    undo(node, node.imports({"0000": "1"}, "--prefix", "p/", "--prune")[0])
+    undo(node, node.imports({"0000": "1"}, "--prefix", "p/", "--prune")[0], way)
     assert before == stored(node)
 
 
 @pytest.mark.parametrize("prefix", ["a b/", "it's $(echo x)`echo y`;*/", "--json/", "\x1b[2J\n1'\\/", "é\u202e:", "\udcff/", ""])
-def test_a_prefix_stays_text(prefix):
+def test_a_prefix_stays_text(prefix, way):
     node = Node("writer")
     before = stored(node)
     result, _ = node.imports({"p/a": 1, "p/b": 2}, "--prefix", prefix)
     assert result.stderr.replace("\n", "").isprintable()
-    undo(node, result)
+    undo(node, result, way)
     assert before == stored(node)
+
+
+def test_del_in_parts_is_undone(way, monkeypatch):
+    monkeypatch.setattr("hraft.cli.store.bulk_write._PART_KEYS_COUNT", 5)
+    node = Node("writer")
+    node.set(numbered(12))
+    before = stored(node)
+    undo(node, run(node, "del", "--prefix", "p/", "--in-parts")[0], way)
+    assert before == stored(node)
+
+
+@pytest.mark.parametrize("pairs", [{"p/a": "1", "p/size": 50}, {"-size": 50}])
+def test_one_changed_integer_is_undone_by_its_key(pairs):
+    node = Node("writer")
+    node.set({"p/a": "1"})
+    before = stored(node)
+    undo(node, node.imports(pairs)[0], "undo")
+    assert before == stored(node)
+
+
+def test_the_hint_is_an_export_if_undo_would_refuse():
+    node = Node("writer")
+    node.change("PUT", "/v1/kv/p/a?ttl=60", b"1")
+    assert " export " in node.imports({"p/a": "2", "p/b": "2"})[0].stderr
 
 
 def test_an_import_that_was_cut_off_is_undone():
@@ -100,10 +136,10 @@ def test_keys_without_a_common_folder_are_set_back_but_not_pruned():
     assert {"x1": "old", "x2": "new"} == node.values("x")
 
 
-def test_the_commands_reach_the_same_cluster_as_the_same_user(monkeypatch):
+def test_the_commands_reach_the_same_cluster_as_the_same_user(way, monkeypatch):
     monkeypatch.setenv("HRAFT_ENDPOINTS", "http://c:3")
     result, _ = Node().imports({"p/a": 1}, "-e", "http://c:3", "--token-file", "my token")
-    assert 2 * [["--endpoints", "http://c:3", "--token-file", "my token"]] == [words[:4] for words in commands(result)]
+    assert {("--endpoints", "http://c:3", "--token-file", "my token")} == {tuple(words[:4]) for words in commands(result)}
 
 
 def test_the_hint_names_even_the_default_endpoint_if_a_variable_has_chosen_it(monkeypatch):

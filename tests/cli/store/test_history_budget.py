@@ -72,4 +72,4 @@ def test_the_warning_comes_exactly_if_the_undo_fails(name, limit, lacking, monke
     dry, real = imports(node, pairs, *words, "--dry-run"), imports(node, pairs, *words)
     is_lost = run(node, "export", "--prefix", "p/", "--revision", str(revision))[0].exit_code != 0
     assert (0, bool(lacking)) == (real.exit_code, is_lost)
-    assert [is_lost] * 3 == [WARNING in dry.stderr, WARNING in real.stderr, "--revision" not in real.stderr]
+    assert [is_lost] * 3 == [WARNING in dry.stderr, WARNING in real.stderr, "to undo this" not in real.stderr]

@@ -14,7 +14,7 @@ from hraft import BlockingClient, Credentials, Increment
 from hraft.client.checkpoints import checkpoint_position
 from hraft.contrib.celery import _LastRun
 from tests.support.paths import ROOT
-from tests.support.processes import PATIENT, ProcessCluster, wait_until
+from tests.support.processes import PATIENT, ProcessCluster
 from tests.support.requirements import needs_program
 
 PASSWORD = "correct horse"
@@ -23,7 +23,7 @@ SETTINGS = {b"web/size": b"20", b"web/db/host": b"db.example", b"web/logo": b"\x
 
 def steps() -> list[str]:
     section = (ROOT / "docs" / "recovery.md").read_text("utf-8").partition("## Undoing a wrong change")[2].partition("\n## ")[0]
-    return re.findall(r"^    ((?:zgrep|hraft) .*)", section, re.MULTILINE)
+    return re.findall(r"^    (hraft .*)", section, re.MULTILINE)
 
 
 @needs_program("bash")
@@ -42,11 +42,10 @@ def story(cluster: ProcessCluster) -> None:
         return done
 
     shell(f"for name in ada ann; do echo '{PASSWORD}' | hraft users add users $name --role admin; done")
-    log = folder / "node0.access.log"
-    node = cluster.node(*PATIENT, "--auth", f"file:{folder}/users", "--access-log", str(log)).start().wait_until_started()
+    node = cluster.node(*PATIENT, "--auth", f"file:{folder}/users").start().wait_until_started()
     url = environment["HRAFT_ENDPOINTS"] = f"http://{node.http_address}"
     credentials = Credentials.of_password("ada", PASSWORD)
-    search, one_key, from_history, from_backup, *put_back = steps()
+    search, one_key, enable, from_backup, *put_back = steps()
 
     with BlockingClient(url, credentials=credentials, deadline_seconds=120) as client:
 
@@ -56,9 +55,10 @@ def story(cluster: ProcessCluster) -> None:
 
         green = client.put("web/colour", b"green\n\xff")
         client.put("web/colour", "oops")
-        shell(one_key.replace("4711", str(green.revision)))
+        shell(one_key.replace("4712", str(green.revision + 1)))
         assert b"green\n\xff" == client.get("web/colour").value
         client.delete("web/colour")
+        shell(enable)
 
         for key, value in SETTINGS.items():
             client.put(key, value)
@@ -71,27 +71,22 @@ def story(cluster: ProcessCluster) -> None:
 
         lock = client.lock("web/deploy", ttl_seconds=600)
         with lock:
-            wrong = shell("""echo '{"size": 5, "queue": "mail"}' | hraft --user ann import - --prefix web/ --prune""")
-            shell(wrong.stderr.splitlines()[-2])
+            mistake = """echo '{"size": 5, "queue": "mail"}' | hraft --user ann import - --prefix web/ --prune"""
+            hint = shell(mistake).stderr.splitlines()[-1]
             for _ in range(600):  # Each hit is an event of the history. Single requests would take a minute.
                 client.txn(then=[Increment(f"web/hits/{visitor}", ttl_seconds=3600) for visitor in range(100)])
             client.increment("orders")
 
-            wait_until(lambda: "web/db/host" in log.read_text().partition(" ann ")[2], "the line of the import")
-            [line] = [each for each in shell(search).stdout.splitlines() if "delete=web/db/host" in each]
-            [(user, time, revision)] = re.findall(r" - (\S+) \[(.*?)\].* revision=(\d+)", line)
+            revision, time, user, *_ = shell(search).stdout.split("\t")
             assert "ann" == user
-            assert datetime.strptime(time, "%d/%b/%Y:%H:%M:%S %z")
-            good = str(int(revision) - 1)
-            refusal = shell(from_history.replace("4711", good), code=5).stderr
+            assert datetime.strptime(time, "%Y-%m-%dT%H:%M:%SZ")
+            refusal = shell(f"hraft export --prefix web/ --revision {int(revision) - 1}", code=5).stderr
             assert "compacted" in refusal
             assert 1 == refusal.count("--from-backup")
-            shell(from_backup)
-            assert (folder / f"before-{good}.json").read_bytes() == (folder / "before.json").read_bytes()
-            shell("\n".join(put_back))
-
-            lasting = {pair.key: pair.value for pair in client.items("web/") if pair.lease is None}
-            assert {**SETTINGS, b"web/bills/once": b"2027-04"} == lasting
+            for commands in ([hint], [mistake, from_backup, *put_back]):
+                shell("\n".join(commands))
+                lasting = {pair.key: pair.value for pair in client.items("web/") if pair.lease is None}
+                assert {**SETTINGS, b"web/bills/once": b"2027-04"} == lasting
             assert lock.put("deployed", "yes").succeeded
         assert 0 == client.count("web/deploy")
         assert 602 == client.increment("web/hits/0")

@@ -1,0 +1,188 @@
+"""`hraft undo` puts back the named changes, and overwrites no other change."""
+
+import json
+import shlex
+from random import Random
+
+import pytest
+
+from hraft.kv.commands import DeleteRange, Increment, Put, Set, SetMany, Transaction
+from tests.cli.history.history_cases import HistoryNode
+
+PREFIX = ("--prefix", "p/")
+KEYS = ["p/a", "p/b", "p/c", "p/d"]
+
+
+@pytest.fixture(params=[False, True], ids=["watch history", "journal"])
+def node(request):
+    return HistoryNode(request.param)
+
+
+def set_all(node, keys, value):
+    return node.apply(SetMany(tuple((key.encode(), value.encode()) for key in keys)))
+
+
+def refusal(node, *words):
+    revision = node.revision
+    code, _, errors = node.hraft("undo", *words)
+    assert (5, revision) == (code, node.revision)
+    return errors
+
+
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 30))])
+def test_an_undo_never_overwrites_a_change_that_it_was_not_given(seed, monkeypatch):
+    """The test oracle is the list of all events. Other writers, and a second undo, run between the requests of the command."""
+
+    def write():
+        before = node.revision
+        if random.random() < 0.5:
+            node.write(random.choice(KEYS), random.choice([None, "x", "y"]))
+        else:
+            set_all(node, ["q", *random.sample(KEYS, 2)], random.choice("xyz"))
+        foreign.update(range(before + 1, node.revision + 1))
+
+    def interfere():
+        node.before = {}
+        if random.random() < 0.3:
+            node.hraft(*words)
+        else:
+            write()
+
+    def changes():
+        events = [event for change in node.store.changes_after(0) for event in change.events]
+        found = [
+            (each.revision, each.key, each.previous and each.previous.value, each.record and each.record.value) for each in events
+        ]
+        return [each for each in found if each[2] != each[3]]
+
+    if seed % 4 > 1:  # Write in parts.
+        monkeypatch.setattr("hraft.cli.history.undo.fits_into_transaction", lambda *_: False)
+        monkeypatch.setattr("hraft.cli.store.bulk_write._KEYS_COUNT", 2)
+    random, node, foreign, undone_count = Random(seed), HistoryNode(seed % 2), set(), 0
+    for _ in range(20):
+        for _ in range(3):
+            write()
+        start = node.revision
+        named = random.sample(range(start - 2, start + 1), random.randint(1, 3))
+        words = ["undo", *PREFIX, *named, *random.choice([[], ["--partial"]])]
+        node.before = {random.randint(1, 6): interfere}
+        node.hraft(*words)
+        everything = changes()
+        for revision, key, _, new in everything:
+            if revision > start and revision not in foreign:
+                earlier = [each for each in everything if each[1] == key and each[0] < revision]
+                first = next(each for each in earlier if each[0] in named)
+                assert key.startswith(b"p/")
+                assert {each[0] for each in earlier[earlier.index(first) :]} <= set(named)
+                assert first[2] == new
+                undone_count += 1
+    assert undone_count
+
+
+def test_a_revision_is_put_back_atomically_and_only_once(node):
+    set_all(node, ["p/a", "p/b"], "old")
+    wrong = node.apply(Transaction((), (Put(b"p/a", b"x"), DeleteRange(b"p/b"), Put(b"p/c", b"x"), Put(b"q", b"x"))))
+    assert "3 keys would be put back" in node.hraft("undo", *PREFIX, wrong, "--dry-run")[1]
+    for changed_count in (3, 0):
+        code, printed, _ = node.hraft("undo", *PREFIX, wrong, is_json=True)
+        assert (0, changed_count) == (code, json.loads(printed.splitlines()[-1])["changed"])
+        assert ({"p/a": "old", "p/b": "old"}, wrong + 1) == (node.contents(), node.revision)
+    assert b"x" == node.store.get(b"q").value
+
+
+def test_an_old_undo_does_not_bring_a_finished_job_back(node):
+    node.write("p/job", "send")
+    wrong = node.write("p/job", None)
+    node.hraft("undo", "p/job", wrong)
+    node.write("p/job", None)
+    assert f"'p/job' was changed again, at revision {wrong + 1} {wrong + 2}" in refusal(node, "p/job", wrong)
+
+
+@pytest.mark.parametrize("request_number", [2, 3])
+def test_a_key_that_returns_to_its_value_during_the_command_is_not_written(node, request_number):
+    node.write("p/a", "x")
+    wrong = node.write("p/a", "y")
+    node.before = {request_number: lambda: (node.write("p/a", "z"), node.write("p/a", "y"))}
+    assert (5, {"p/a": "y"}) == (node.hraft("undo", "p/a", wrong)[0], node.contents())
+
+
+def test_a_key_that_is_created_and_deleted_during_the_command_gets_a_warning(node):
+    node.write("p/job", "send")
+    wrong = node.write("p/job", None)
+    node.before = {3: lambda: (node.write("p/job", "send"), node.write("p/job", None))}
+    assert f"deleted it again, at revision {wrong + 2}" in node.hraft("undo", "p/job", wrong)[2]
+
+
+def test_partial_skips_and_names_leases_checkpoints_and_later_changes(node):
+    node.apply(Transaction((), (Put(b"p/had", b"x", lease=12),)))
+    wrong = set_all(node, ["p/had", "p/has", "p/job/once", "p/later", "p/free"], "2027")
+    node.apply(Transaction((), (Put(b"p/has", b"x", lease=12), Put(b"p/later", b"x"))))
+    assert "--partial puts back the other 1 key" in refusal(node, *PREFIX, wrong)
+    errors = node.hraft("undo", *PREFIX, wrong, "--partial")[2]
+    assert ["p/had", "p/has", "p/job/once", "p/later"] == list(node.contents())
+    assert all(f"skipped: '{key}'" in errors for key in node.contents())
+
+
+def test_a_deleted_checkpoint_is_restored(node):
+    node.write("p/job/once", "2027-03")
+    node.hraft("undo", *PREFIX, node.write("p/job/once", None))
+    assert {"p/job/once": "2027-03"} == node.contents()
+
+
+def test_an_increment_counts_as_a_later_change(node):
+    wrong = node.write("p/n", "5")
+    node.apply(Transaction((), (Increment(b"p/n", 1),)))
+    assert "changed again" in refusal(node, "p/n", wrong)
+
+
+def test_without_a_journal_a_single_integer_needs_its_key():
+    node = HistoryNode(is_recorded=False)
+    wrong = node.write("p/n", "5")
+    assert "may be a counter" in refusal(node, *PREFIX, wrong)
+    assert "is a counter" in node.hraft("undo", "p/n", wrong)[2]
+    assert {} == node.contents()
+
+
+def test_half_a_revision_is_not_undone_in_silence_after_the_limit_for_one_key():
+    node = HistoryNode()
+    wrong = set_all(node, ["p/a", "p/b"], "x")
+    later = [node.write("p/a", f"v{number}") for number in range(20)]
+    node.forget_watch_history()
+    assert "'p/a' was changed again" in refusal(node, *PREFIX, wrong)
+    assert "no longer recorded" in refusal(node, *PREFIX, wrong, *later)
+
+
+def test_a_prefix_that_is_recorded_only_in_part_is_refused():
+    node = HistoryNode()
+    wrong = set_all(node, ["p/a", "pq"], "x")
+    node.forget_watch_history()
+    assert "may be missing" in refusal(node, "--prefix", "p", wrong)
+    assert (0, {}) == (node.hraft("undo", *PREFIX, wrong)[0], node.contents())
+
+
+def test_a_mistyped_revision_is_refused_even_beside_a_right_one(node):
+    right, other = node.write("p/a", "x"), node.write("q", "x")
+    assert f"no change at revision {other}" in refusal(node, *PREFIX, right, other, "--partial")
+    assert "does not exist yet" in refusal(node, "p/a", other + 1)
+
+
+@pytest.mark.parametrize("words", [[], [4], ["--prefix", "", 4], [*PREFIX, "p/a", 4], ["p/a", "0"], ["p/a", "4,5"]])
+def test_a_key_or_a_prefix_and_a_revision_are_required(node, words):
+    assert 4 == node.write("p/a", "x")
+    assert (2, 4) == (node.hraft("undo", *words)[0], node.revision)
+
+
+def test_without_a_revision_the_command_for_the_newest_change_is_shown(node):
+    node.write("p/a", "20")
+    wrong = node.write("p/a", "50")
+    _, printed, errors = node.hraft("undo", *PREFIX)
+    assert (wrong, True) == (node.revision, "20\t50" in printed)
+    node.hraft(*shlex.split(errors.partition("newest change: hraft ")[2]))
+    assert {"p/a": "20"} == node.contents()
+
+
+@pytest.mark.slow
+def test_a_large_binary_value_is_put_back(node):
+    node.apply(Set(b"p/a", value := b"\xff" * 2_000_000))
+    node.hraft("undo", *PREFIX, set_all(node, ["p/a", "p/b"], "x"))
+    assert (True, None) == (value == node.store.get(b"p/a").value, node.store.get(b"p/b"))
