@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from hraft.errors import BadCommand, FormatUnknown, UpgradeNeeded
-from hraft.feature_level import FEATURE_LEVEL
+from hraft.feature_level import FEATURE_LEVEL, SUPPORTED_LEVEL
 from hraft.kv.store import KeyValueStore
 from hraft.peers.interface import MemberChange
 from hraft.raft.codec import decode_entry, new_entry
@@ -15,7 +15,7 @@ from tests.support.feature_levels import levels, old_cluster, upgrade
 from tests.support.node_clusters import EAGER, Cluster
 
 
-def test_a_new_cluster_begins_with_the_highest_level() -> None:
+def test_a_new_cluster_begins_with_the_default_level() -> None:
     """There is no other member to wait for."""
     cluster = Cluster().bootstrap(1)
     assert {FEATURE_LEVEL} == levels(cluster)
@@ -68,7 +68,7 @@ def test_what_the_first_release_reads() -> None:
 
 def test_a_level_of_a_later_version() -> None:
     """The message is for the operator of this node."""
-    later = Configuration(voters={"node0": "node0:12000"}, feature_level=FEATURE_LEVEL + 1)
+    later = Configuration(voters={"node0": "node0:12000"}, feature_level=SUPPORTED_LEVEL + 1)
     line = new_entry(1, 1, EntryKind.CONFIGURATION, configuration=later).line
     with pytest.raises(FormatUnknown, match="upgrade this node"):
         decode_entry(line)

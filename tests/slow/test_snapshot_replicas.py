@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 from hraft import limits
-from hraft.feature_level import FEATURE_LEVEL
+from hraft.feature_level import FEATURE_LEVEL, SUPPORTED_LEVEL
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
 from hraft.simulation.checks.store_check import check_invariants, check_restored
@@ -40,10 +40,10 @@ def test_a_restored_replica_behaves_like_the_others(seed: int) -> None:
     """Its results and its later snapshots are equal, wherever it was restored."""
     for world in range(25):
         chance, store, replica = Random(seed * 1000 + world), KeyValueStore(SMALL), KeyValueStore(SMALL)
-        commands, level = RandomCommands(chance), chance.choice((1, FEATURE_LEVEL))
+        commands, level = RandomCommands(chance, level=SUPPORTED_LEVEL), chance.choice((1, FEATURE_LEVEL))
         for index in range(1, 60):
             if index == 40:
-                level = FEATURE_LEVEL
+                level = SUPPORTED_LEVEL
             assert store.use_feature_level(level) == replica.use_feature_level(level)
             command = commands.command()
             line = commands.encode(command)
@@ -58,7 +58,7 @@ def test_a_restored_replica_behaves_like_the_others(seed: int) -> None:
 def test_a_snapshot_is_of_one_moment() -> None:
     """It is encoded in another thread, while the store goes on."""
     for seed in range(25):
-        commands, store, taken = RandomCommands(Random(seed)), KeyValueStore(SMALL), []
+        commands, store, taken = RandomCommands(Random(seed), level=SUPPORTED_LEVEL), KeyValueStore(SMALL), []
         for index in range(1, 60):
             command = commands.command()
             commands.applied(index, command, store.apply(index, commands.encode(command)))

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from hraft.cooperative_scheduler import run_to_completion
-from hraft.feature_level import FEATURE_LEVEL
+from hraft.feature_level import SUPPORTED_LEVEL
 from hraft.kv.commands import (
     AdvanceTime,
     CloseSession,
@@ -17,6 +17,8 @@ from hraft.kv.commands import (
     Compare,
     Delete,
     DeleteRange,
+    EnableHistory,
+    EraseHistory,
     ExpireLeases,
     GrantLease,
     Increment,
@@ -64,6 +66,8 @@ class StoreModel:
         self.answers: dict[int, dict[int, tuple[Simple, Result]]] = {}
         #: The role of each user, and the entry that has set it.
         self.users: dict[str, tuple[str, int]] = {}
+        #: The prefixes that have a journal. `tests/kv/test_journals.py` has a model of their entries.
+        self.prefixes: set[str] = set()
         self.told: list[tuple[int, bytes, Row | None, Row | None]] = []
         self.revision = self.oldest_revision = self.index = 0
 
@@ -241,6 +245,14 @@ class StoreModel:
             case RemoveUser():
                 if self.users.pop(command.user, None) is None:
                     return "user_not_found"
+            case EnableHistory(prefix):
+                if any(prefix.startswith(other) or other.startswith(prefix) for other in self.prefixes - {prefix}):
+                    return "history_refused"
+                self.prefixes.add(prefix)
+            case EraseHistory(prefix):
+                if prefix not in self.prefixes:
+                    return "history_refused"
+                self.prefixes.remove(prefix)
             case _:
                 pytest.fail(f"the model does not know {command}")
         return None
@@ -344,19 +356,19 @@ class StoreModel:
 def run(seed: int, commands_count: int = 80) -> None:
     """Begin at any feature level, and raise it at some time. As a leader does, leave out what needs a higher level."""
     chance, model = Random(seed), StoreModel()
-    commands = RandomCommands(chance, level=seed % (FEATURE_LEVEL + 1))
+    commands = RandomCommands(chance, level=seed % (SUPPORTED_LEVEL + 1))
     model.store.use_feature_level(commands.level)
     for _ in range(commands_count):
         if chance.random() < 0.01:
-            commands.level = FEATURE_LEVEL
-            assert [] == model.store.use_feature_level(FEATURE_LEVEL)
+            commands.level = SUPPORTED_LEVEL
+            assert [] == model.store.use_feature_level(SUPPORTED_LEVEL)
         command = commands.command()
         line = commands.encode(command)
         if model.store.check(line) > commands.level:
             continue
         result = model.apply(command, line)
         commands.applied(model.index, command, result)
-        check_invariants(model.store, FEATURE_LEVEL)
+        check_invariants(model.store, SUPPORTED_LEVEL)
         replica = check_restored(model.store, commands.level)
         model.store = chance.choice((model.store, model.store, replica))
         model.keys_are_equal()

@@ -112,7 +112,7 @@ class Member:
             "choose": self.cluster.random.randint,
             "halt": self.halted.append,
             "timing": TIMING,
-            "feature_level": self.feature_level or 0,
+            "feature_level": min(self.feature_level or 0, FEATURE_LEVEL),
             "encode_result": encode_result,
             "decode_result": decode_result,
             **self.options,

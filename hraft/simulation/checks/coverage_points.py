@@ -119,6 +119,11 @@ NAMES = (
     "the feature level was raised",
     "a watcher continued at another node",
     "a watcher was behind the history",
+    # Journals.
+    "a journal was enabled",
+    "a journal was erased",
+    "a leader crashed while it raised the level for a journal",
+    "a command was refused below the level of journals",
 )
 
 
@@ -246,6 +251,8 @@ class CoveragePoints(Observer):
             self.hit("a crash lost writes without fsync")
         if instance.writer.current_job is not None and not node.is_stalled:
             self.hit("a node crashed during a save")
+        if instance.was_leader and instance.runtime.upgrade.is_raising:
+            self.hit("a leader crashed while it raised the level for a journal")
         saved = instance.state.persistence.persisted_hard_state
         for job in instance.writer.unreported:
             save = job.arguments[0] if job.arguments else None

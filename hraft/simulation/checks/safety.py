@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from hraft.errors import ChangeRefused
+from hraft.feature_level import JOURNAL_LEVEL
+from hraft.kv.store import KeyValueStore
 from hraft.node.health import STATE_DIFFERS
 from hraft.peers.interface import ChunkEnvelope
 from hraft.raft.invariants import StateSummary, check_state, check_step, summarize_state
@@ -282,6 +284,26 @@ class _Checked:
 _LEVEL_1_MARKERS: Final = (b'"only_live":true', b'"user_set"', b'"user_remove"')
 
 
+def has_journal_data(command: bytes) -> bool:
+    """Return whether a store command needs `JOURNAL_LEVEL`. This avoids the store's own check, which is under test."""
+    return any(marker in command for marker in (b'"by":', b'"history_enable"', b'"history_erase"'))
+
+
+def _check_feature_level(node: SimulatedNode, before: list[Entry], entry: Entry) -> None:
+    """Check that the node's release, and the entries `before` in its log, allow the feature level of `entry`."""
+    if entry.configuration is not None:
+        level = entry.configuration.feature_level
+    elif has_journal_data(entry.command) and type(node.state_machine) is KeyValueStore:
+        level = JOURNAL_LEVEL
+        configurations = (each.configuration for each in (node.state.snapshot, *before) if each is not None)
+        if not any(each is not None and each.feature_level >= level for each in configurations):
+            raise Violation("a command follows the entry of its feature level", f"{node.node_id} has {entry}")
+    else:
+        return
+    if level > node.feature_level:
+        raise Violation("a node gets only entries that it supports", f"{node.node_id} gets {entry}")
+
+
 class SafetyChecks(Observer):
     """Checks Raft's five safety properties (Figure 3.2), the invariants of `hraft.raft`, and the membership change rules."""
 
@@ -382,6 +404,7 @@ class SafetyChecks(Observer):
             _check_configuration(node, last.state)
         previous_term = entries[same - 1].term if same else log.base.term
         for entry in entries[same:]:
+            _check_feature_level(node, known, entry)
             is_new = self.committed_log.appended(node.node_id, entry, previous_term)
             if is_new and entry.configuration is not None:
                 self._check_configuration_change(node, known, entry, last.state)

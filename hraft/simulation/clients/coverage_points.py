@@ -40,4 +40,9 @@ NAMES = (
     "a mirror began with its cache",
     "a mirror has caught up from its cache",
     "a cache has replaced a wrong state",
+    # Journals.
+    "a journal was enabled",
+    "a journal was erased",
+    "a leader crashed while it raised the level for a journal",
+    "a journal has recorded a user",
 )

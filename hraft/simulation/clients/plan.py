@@ -92,6 +92,8 @@ class Plan:
     #: The time that a node needs to process one request. If it is not 0, bursts of requests are queued. The delays are so short
     #: that the liveness checks in `progress.py` still apply.
     request_seconds: float = 0.0
+    #: Whether an admin enables and erases a journal, which raises the feature level.
+    has_journal: bool = False
 
     def command(self) -> str:
         """Return the command line that reproduces this run. For a shrunk plan, the command includes `--shrink`."""
@@ -135,4 +137,5 @@ def draw_plan(seed: int) -> Plan:
         faults=tuple(sorted(faults, key=lambda fault: fault.at_seconds)),
         jobs=tuple(job for job in jobs if chance.random() < 0.7),
         request_seconds=Random(f"{seed}/costs").choices((0.0, 0.0002, 0.001), (8, 1, 1))[0],
+        has_journal=Random(f"{seed}/journals").random() < 0.5,
     )

@@ -11,6 +11,7 @@ from random import Random
 
 from hraft.simulation.clients import cache_job, jobs, option_jobs, recipe_jobs
 from hraft.simulation.clients.faults import Faults
+from hraft.simulation.clients.journal_admin import switch_journal
 from hraft.simulation.clients.plan import JOBS_SECONDS, Plan
 from hraft.simulation.clients.program import Program
 from hraft.simulation.clients.progress import CALL_SECONDS, CATCH_UP_SECONDS
@@ -83,6 +84,8 @@ def _run_jobs(world: ClientWorld, loops: ExitStack) -> None:
     loop = loops.enter_context(closing(EventLoop(world.clock, world.report_error)))
     for fault in world.plan.faults:
         loop.spawn(faults.inflict(fault))
+    if world.plan.has_journal:
+        loop.spawn(switch_journal(world, faults))
     for job in world.plan.jobs:
         programs[job.program].loop.spawn(_repeat(programs[job.program], job.kind))
     while world.clock.now < JOBS_SECONDS or (world.clock.now < _LONGEST_SECONDS and any(map(_is_waiting, programs))):

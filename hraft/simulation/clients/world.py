@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 
 from hraft.auth.logins import Logins, Unconfirmed
 from hraft.auth.users import hash_token
-from hraft.feature_level import FEATURE_LEVEL
+from hraft.feature_level import SUPPORTED_LEVEL
 from hraft.http.messages import Request
 from hraft.http.problems import Problem
 from hraft.http.site import HttpSite
@@ -64,7 +64,7 @@ class ClientWorld(World, Observer):
             snapshot_policy=SnapshotPolicy(entries_count=100, kept_entries_count=20),
             core_settings={},
             disk_seconds=(0.0005, 0.005),
-            release_level=FEATURE_LEVEL,
+            release_level=SUPPORTED_LEVEL,
             check_interval_seconds=None,
         )
         super().__init__(shape)

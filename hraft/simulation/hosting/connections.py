@@ -108,7 +108,8 @@ class Servers(Observer):
     def started(self, node: SimulatedNode) -> None:
         self.queues[node.node_id] = WorkQueue(node.running.process, partial(self.routes.request_seconds, node))
         site = self.sites[node.node_id] = HttpSite(StartupApi({}), node.running.process)
-        site.serve(node_api(plain_service(node), site, leases=node.running.leases, **self._options(node)))
+        options: dict[str, Any] = {"wall_seconds": node.running.process.seconds, **self._options(node)}
+        site.serve(node_api(plain_service(node), site, leases=node.running.leases, **options))
         self.serving(node, site)
 
     def crashed(self, node: SimulatedNode, instance: Instance, disk: SimulatedDisk) -> None:

@@ -17,7 +17,8 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from hraft.errors import FormatUnknown, LogCorrupted, StorageFailed, StorageFull
-from hraft.feature_level import FEATURE_LEVEL
+from hraft.feature_level import FEATURE_LEVEL, JOURNAL_LEVEL, SUPPORTED_LEVEL
+from hraft.kv.commands import starts_history
 from hraft.kv.results import decode_result, encode_result
 from hraft.kv.store import KeyValueStore
 from hraft.node import NodeService
@@ -206,7 +207,8 @@ class SimulatedNode:
         self.disk_seconds = world.shape.disk_seconds
         self.is_stalled = False
         self.starts_count = 0
-        self.feature_level = FEATURE_LEVEL
+        #: The highest feature level that the node's release supports.
+        self.feature_level = SUPPORTED_LEVEL
         self._moves_count = 0
         self._random: Random = world.stream(f"node/{node_id}")
 
@@ -323,7 +325,7 @@ class SimulatedNode:
             return
         self.world.trace.record("%s crashes, losing %s", self.node_id, loss_chance)
         self.instance = None
-        self.feature_level = FEATURE_LEVEL
+        self.feature_level = SUPPORTED_LEVEL
         disk = self.disk
         self._stop(instance, loss_chance)
         self.world.announce(Observer.crashed, self, instance, disk)
@@ -396,6 +398,10 @@ class SimulatedNode:
             for thread in (writer, background, transfers):
                 thread.stall()
         state_machine = ObservedStateMachine(self, world.application.make_state_machine())
+        is_store = isinstance(state_machine.inner, KeyValueStore)
+        precautions = BackgroundChecks(shape.check_interval_seconds, quota=world.quota)
+        if is_store and self.feature_level >= JOURNAL_LEVEL:
+            precautions = msgspec.structs.replace(precautions, raises_level=starts_history)
         environment = Environment(
             clock=process,
             node_id=self.node_id,
@@ -412,8 +418,8 @@ class SimulatedNode:
             halt=partial(self._halted, process),
             timing=shape.timing,
             snapshot_policy=shape.snapshot_policy,
-            precautions=BackgroundChecks(shape.check_interval_seconds, quota=world.quota),
-            feature_level=self.feature_level,
+            precautions=precautions,
+            feature_level=min(self.feature_level, FEATURE_LEVEL),
         )
         service = NodeService(
             environment,
@@ -422,7 +428,6 @@ class SimulatedNode:
             encode_result=world.application.encode_result,
             decode_result=world.application.decode_result,
         )
-        is_store = isinstance(state_machine.inner, KeyValueStore)
         leases = LeaseClock(process, service, lambda: self.state_machine) if is_store else None
         return Instance(process, transport, writer, background, transfers, service, leases)
 

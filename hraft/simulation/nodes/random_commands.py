@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import get_args
 
-from hraft.feature_level import FEATURE_LEVEL
+from hraft.feature_level import FEATURE_LEVEL, JOURNAL_LEVEL
 from hraft.kv.commands import (
     TO_THE_LAST,
     AdvanceTime,
@@ -20,6 +20,8 @@ from hraft.kv.commands import (
     Compare,
     Delete,
     DeleteRange,
+    EnableHistory,
+    EraseHistory,
     ExpireLeases,
     GetRange,
     GrantLease,
@@ -146,6 +148,9 @@ class RandomCommands:
             self._set_user: 3,
             lambda: RemoveUser(pick(_USERS)): 1,
         }
+        if self.level >= JOURNAL_LEVEL:
+            weights[lambda: EnableHistory(self._prefix(), pick((1, 2, 20)), pick((1_500, 8_000)))] = 5
+            weights[lambda: EraseHistory(self._prefix())] = 2
         while True:
             [draw] = random.choices(list(weights), list(weights.values()))
             command = draw()
@@ -234,6 +239,9 @@ class RandomCommands:
 
     def _key(self) -> bytes:
         return self._expiring_key if self._chance(0.25) else self._random.choice(self._keys)
+
+    def _prefix(self) -> str:
+        return self._key().decode(errors="replace")[: self._random.choice((1, 2))]
 
     def _end(self) -> bytes | None:
         return self._random.choice((None, None, None, TO_THE_LAST, self._key()))

@@ -15,10 +15,13 @@ from twisted.python.failure import Failure
 
 from hraft.cooperative_scheduler import run_to_completion
 from hraft.errors import BadCommand, NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed, UserChanged, UserNotFound
+from hraft.feature_level import JOURNAL_LEVEL
 from hraft.kv.commands import (
     Command,
     Compact,
     Compare,
+    EnableHistory,
+    EraseHistory,
     GetRange,
     GrantLease,
     Once,
@@ -28,6 +31,9 @@ from hraft.kv.commands import (
     SetMany,
     Simple,
     Transaction,
+    encode_command,
+    level_of,
+    stamped,
 )
 from hraft.kv.records import Record
 from hraft.kv.results import LeaseGranted, NotDone, SessionOpened, Transacted, Written
@@ -36,12 +42,14 @@ from hraft.node import Applied
 from hraft.node.interface import ReadLevel
 from hraft.raft.types import Entry, EntryKind, Role
 from hraft.simulation.checks.checked_world import CheckedWorld
+from hraft.simulation.checks.safety import has_journal_data
 from hraft.simulation.machine.disk import SimulatedDisk
 from hraft.simulation.machine.node import Instance, Observer, SimulatedNode
 from hraft.simulation.machine.process import DelayedCall, Process
 from hraft.simulation.machine.trace import Violation
 from hraft.simulation.machine.world_config import LARGE_VALUE_CHARACTERS
 from hraft.simulation.nodes.acknowledged_writes import AcknowledgedWrites, ClientWrite, make_unique
+from hraft.simulation.nodes.journal_start import JournalStart
 from hraft.simulation.nodes.probes import EXPIRY, TIME, ExpiringKeyChecks, LeaseChecks, LeaseHolder, Watcher, check_read, probe
 from hraft.simulation.nodes.random_commands import RandomCommands
 
@@ -79,12 +87,13 @@ class Workload(Observer):
         self.watcher = Watcher(world, "w0")
         self.leases = LeaseChecks(world)
         self.expiring_keys = ExpiringKeyChecks(world, self.writes)
+        self.journal_start = JournalStart(world)
         self._lease_holder = LeaseHolder(world, self.writes, self.leases, "h0")
         self._clients = [Client(world, self, f"c{number}") for number in range(world.shape.clients_count)]
 
     def start(self) -> None:
         """Start all clients."""
-        self._world.observers.append(self)
+        self._world.observers += [self, self.journal_start]
         for client in self._clients:
             client.start()
         self.watcher.start()
@@ -95,6 +104,7 @@ class Workload(Observer):
         for client in self._clients:
             client.stop()
         self._lease_holder.stop()
+        self.journal_start.stop()
 
     # --- Observer --------------------------------------------------------------------------------
 
@@ -143,6 +153,7 @@ class Client:
         self._writes = workload.writes
         self._reads = workload.reads
         self._leases = workload.leases
+        self._journal_start = workload.journal_start
         self._random: Random = world.stream(f"client/{name}")
         self._keys = [b"k%d" % number for number in range(world.shape.keys_count)]
         self._commands = RandomCommands(self._random, (*self._keys, *_OTHER_KEYS), level=0, sets_time=False)
@@ -200,16 +211,28 @@ class Client:
                 assert not isinstance(command, Once)
                 self._serial += 1
                 command = Once(self._session, self._serial, command)
-            line = make_unique(self._commands.encode(command), name)
+            line = make_unique(self._encode(command, node), name)
             self._write = self._writes.begin(self.name, line, is_repeatable=self._session is not None)
             self._command = command
         self._send(node)
+
+    def _encode(self, command: Command, node: SimulatedNode) -> bytes:
+        """Encode a command, and add a stamp if the HTTP API of `node` would add one."""
+        if level_of(command) > self._commands.level:  # The command enables the first journal.
+            line = encode_command(command, JOURNAL_LEVEL)
+        else:
+            line = self._commands.encode(command)
+        if node.service.feature_level < JOURNAL_LEVEL:
+            return line
+        return stamped(command, line, self.name, int(node.running.process.seconds()))
 
     def _draw(self, value: bytes) -> Command | None:
         """Return a random command, or None if the next request is a read that does not go through the log.
 
         `value` identifies the request. All write commands store it, except those of the kind "any".
         """
+        if enabling := self._journal_start.command(self._commands.level):
+            return enabling
         random, keys = self._random, self._keys
         is_large = random.random() < self._world.shape.large_share
         [kind] = random.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
@@ -250,8 +273,9 @@ class Client:
         if write is None or attempt != self._attempt:
             return  # The request timed out before it was sent.
         is_leader = node.state.leadership is not None
+        is_early = node.service.feature_level < JOURNAL_LEVEL and has_journal_data(write.command)
         self._writes.submit(write, node).addCallbacks(
-            self._write_done, self._write_failed, callbackArgs=(attempt, write, is_leader), errbackArgs=(attempt, write)
+            self._write_done, self._write_failed, callbackArgs=(attempt, write, is_leader), errbackArgs=(attempt, is_early)
         ).addErrback(self._world.report_failure)
 
     def _write_done(self, applied: Applied, attempt: int, write: ClientWrite, was_leader: bool) -> None:
@@ -280,6 +304,10 @@ class Client:
             self._leases.promised(result.lease, began_at, result.ttl_seconds)
         elif isinstance(result, Written) and isinstance(simple, Compact):
             marks.hit("the history was compacted on request")
+        elif isinstance(result, Written) and isinstance(simple, EnableHistory):
+            marks.hit("a journal was enabled")
+        elif isinstance(result, Written) and isinstance(simple, EraseHistory):
+            marks.hit("a journal was erased")
         elif isinstance(result, NotDone) and result.code in (UserChanged.code, UserNotFound.code):
             marks.hit("a change of a user was refused")
         elif isinstance(result, NotDone) and self._session is not None:
@@ -289,11 +317,14 @@ class Client:
                 marks.hit("a client's session expired")
                 self._session = None
 
-    def _write_failed(self, failure: Failure, attempt: int, write: ClientWrite) -> None:
+    def _write_failed(self, failure: Failure, attempt: int, is_early: bool) -> None:
+        """Handle an error. `is_early` means that the command needs `JOURNAL_LEVEL`, and was sent to a node below that level."""
         error = failure.value
         # If the nodes began at feature level 1, they may reject a command with `UpgradeNeeded`. Test for its base class
         # `BadCommand`, because a follower that forwards the command receives only the base class.
-        if isinstance(error, BadCommand) and self._world.shape.release_level == 1:
+        if isinstance(error, BadCommand) and (is_early or self._world.shape.release_level == 1):
+            if is_early:
+                self._world.marks.hit("a command was refused below the level of journals")
             if attempt == self._attempt:
                 self._finish()
             return

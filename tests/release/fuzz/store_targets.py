@@ -11,7 +11,7 @@ from random import Random
 from typing import Any
 
 from hraft.errors import BadCommand, BadMessage, FormatUnknown, HraftError, LogCorrupted
-from hraft.feature_level import FEATURE_LEVEL
+from hraft.feature_level import SUPPORTED_LEVEL
 from hraft.kv.commands import Command, decode_command, encode_command
 from hraft.kv.results import Result, decode_result, encode_result, result_of
 from hraft.kv.store import KeyValueStore
@@ -36,6 +36,12 @@ _USERS = (
     % (b"a" * 64),
     b'{"op":"user_set","user":"web","role":"read","replaces":1}',
     b'{"op":"user_remove","user":"web"}',
+)
+#: In this order, the commands leave a placeholder, a binary value and a deletion in a journal.
+_JOURNAL = (
+    b'{"op":"history_enable","prefix":"a","changes_count":1,"size_bytes":2000}',
+    b'{"op":"set_many","pairs":[{"key":"a","value":"1"},{"key":"ab","value_base64":"/w=="}],"by":["ada",7]}',
+    b'{"op":"delete","key":"a","by":["",8]}',
 )
 #: Small, so that few keys need several leaves.
 _SIZES = 4
@@ -94,7 +100,7 @@ def _entries_samples() -> list[bytes]:
 
 
 def _encode_command(command: Command) -> bytes:
-    return encode_command(command, FEATURE_LEVEL)
+    return encode_command(command, SUPPORTED_LEVEL)
 
 
 def _command(data: bytes) -> None:
@@ -142,7 +148,7 @@ def samples_of(kind: Any, encode: Callable[[Any], bytes], count: int = 4) -> lis
 
 
 def command_samples() -> list[bytes]:
-    return [*samples_of(Command, _encode_command), *_USERS]
+    return [*samples_of(Command, _encode_command), *_USERS, *_JOURNAL]
 
 
 def _store_samples() -> list[bytes]:
@@ -152,7 +158,7 @@ def _store_samples() -> list[bytes]:
     stories = [b"\n".join(random.choices(commands, k=count)) for count in (3, 10, 30, 30)]
     session = b'{"op":"session_open"}\n{"op":"once","client":1,"serial":1,"command":{"op":"set","key":"a","value":"1"}}'
     lease = b'{"op":"lease_grant","ttl_seconds":9}\n{"op":"txn","then":[{"op":"put","key":"a","value":"1","lease":1}]}'
-    return [*commands, *stories, session, lease, lease + b'\n{"op":"lease_expire","leases":[1,2]}']
+    return [*commands, *stories, b"\n".join(_JOURNAL), session, lease, lease + b'\n{"op":"lease_expire","leases":[1,2]}']
 
 
 def _snapshot_samples() -> list[bytes]:

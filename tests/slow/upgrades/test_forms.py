@@ -10,7 +10,7 @@ from hraft.etcd.gateway import EtcdApi
 from hraft.etcd.locks import LOCK_CALLS
 from hraft.etcd.service import CALLS, EtcdService
 from hraft.etcd.users import USER_CALLS
-from hraft.kv.commands import Command
+from hraft.kv.commands import Command, EnableHistory, EraseHistory
 from tests.slow.upgrades.generated_forms import OF_THE_LEADER, WITHOUT_SESSION, form_of, generated
 from tests.slow.upgrades.route_forms import ROUTE_FORMS
 from tests.support.declared_commands import declared
@@ -18,14 +18,16 @@ from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness
 
 #: The node sets these fields, or they are always set.
 NOT_FROM_REQUESTS = {"User.index is not 0", "Once.line is not b''", "Put.only_live is not False"}
+#: Commands are generated only for the levels that a cluster reaches by itself. `ROUTE_FORMS` has the requests for these commands.
+OF_JOURNALS = (EnableHistory, EraseHistory)
 ETCD_MESSAGES = {call.name: call.message for call in (*CALLS, *USER_CALLS, *LOCK_CALLS)}
 
 
 def test_each_command_and_field_is_in_a_generated_form():
-    of_the_leader = {trait for kind in OF_THE_LEADER for trait in declared(kind, "the log", set())}
-    in_no_session = {f"Once.command has a {kind.__name__}" for kind in (*OF_THE_LEADER, *WITHOUT_SESSION)}
+    not_generated = {trait for kind in (*OF_THE_LEADER, *OF_JOURNALS) for trait in declared(kind, "the log", set())}
+    in_no_session = {f"Once.command has a {kind.__name__}" for kind in (*OF_THE_LEADER, *OF_JOURNALS, *WITHOUT_SESSION)}
     missing = set(declared(Command, "the log", set())).difference(*(each.traits for each in generated()))
-    assert NOT_FROM_REQUESTS == missing - of_the_leader - in_no_session
+    assert NOT_FROM_REQUESTS == missing - not_generated - in_no_session
 
 
 def test_each_generated_command_has_a_form():

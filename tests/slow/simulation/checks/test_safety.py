@@ -8,6 +8,7 @@ from unittest.mock import patch
 from twisted.internet.defer import fail
 
 from hraft.errors import ChangeRefused
+from hraft.feature_level import FEATURE_LEVEL, JOURNAL_LEVEL
 from hraft.kv.commands import Set, encode_command
 from hraft.raft.codec import new_entry
 from hraft.raft.state import Transfer
@@ -33,6 +34,19 @@ from hraft.simulation.machine.trace import Violation
 
 def entry(index: int, term: int, command: bytes = b"1") -> Entry:
     return new_entry(index, term, EntryKind.COMMAND, command)
+
+
+class FeatureLevelTests(TestCase):
+    def test_a_stamp_before_the_entry_of_its_level_is_detected(self) -> None:
+        cluster = Cluster(seed=1)
+        with patch("hraft.node.NodeService.check"), self.assertRaisesRegex(SafetyViolation, "follows the entry of its feature"):
+            cluster.propose(b'{"op":"set","key":"a","value":"1","by":["ada",7]}')
+
+    def test_a_level_that_a_release_does_not_support_is_detected(self) -> None:
+        cluster = Cluster(seed=1, release_level=FEATURE_LEVEL)
+        cluster._world.leader().call_core(lambda core: core.raise_feature_level(JOURNAL_LEVEL))
+        with self.assertRaisesRegex(SafetyViolation, "only entries that it supports"):
+            cluster.advance(1)
 
 
 class CommittedLogTests(TestCase):

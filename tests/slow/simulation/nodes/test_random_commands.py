@@ -3,6 +3,7 @@
 import typing
 from random import Random
 
+from hraft.feature_level import SUPPORTED_LEVEL
 from hraft.kv.commands import Command, Once, Put, Transaction, decode_command
 from hraft.kv.results import NotDone, Result
 from hraft.kv.store import KeyValueStore
@@ -16,7 +17,7 @@ NOT_IN_COMMANDS = {"User.index is not 0", "Once.line is b''"}
 
 def applied(count):
     """Yield the decoded commands of one run, each with its result and the store."""
-    commands, store = RandomCommands(Random(1)), KeyValueStore(StoreLimits(lease_slice_keys_count=1))
+    commands, store = RandomCommands(Random(1), level=SUPPORTED_LEVEL), KeyValueStore(StoreLimits(lease_slice_keys_count=1))
     for index in range(1, count):
         command = commands.command()
         line = commands.encode(command)

@@ -1,0 +1,48 @@
+"""An admin who enables and erases a journal while the applications run, so that the nodes begin to stamp their writes."""
+
+from __future__ import annotations
+
+import asyncio
+
+from hraft.errors import BadCommand, NotLeader, OutcomeUnknown, ProposalDropped
+from hraft.feature_level import JOURNAL_LEVEL
+from hraft.kv.commands import EnableHistory, EraseHistory, encode_command
+from hraft.simulation.clients.faults import Faults
+from hraft.simulation.clients.history import DATA
+from hraft.simulation.clients.plan import JOBS_SECONDS, Fault
+from hraft.simulation.clients.world import PROGRAM_NAMES, ClientWorld
+from hraft.simulation.machine.node import SimulatedNode
+from hraft.simulation.machine.trace import Violation
+
+
+async def switch_journal(world: ClientWorld, faults: Faults) -> None:
+    """Enable and erase the journal of `DATA` in turn. Sometimes kill the leader while it raises the feature level."""
+    chance = world.stream("journal admin")
+    await asyncio.sleep(chance.uniform(0, 20))
+    while world.clock.now < JOBS_SECONDS:
+        command: EnableHistory | EraseHistory = EnableHistory(DATA.decode(), changes_count=3, size_bytes=20_000)
+        if journal := world.history.store._keyspace.journals.by_prefix.get(DATA):
+            for entry in journal.entries.values():
+                if entry.time_seconds is not None:
+                    world.marks["a journal has recorded a user"] += 1
+                    if entry.user not in PROGRAM_NAMES:
+                        raise Violation("a journal names the user of a write", str(entry))
+            command = EraseHistory(DATA.decode())
+        if nodes := world.up():
+            node = chance.choice(nodes)
+            node.running.process.callLater(0, _submit, world, node, command)
+        await asyncio.sleep(chance.uniform(0.002, 0.005))
+        leader = world.leader()
+        if leader is not None and leader.running.runtime.upgrade.is_raising and world.plan.faults and chance.random() < 0.6:
+            world.marks["a leader crashed while it raised the level for a journal"] += 1
+            await faults.inflict(Fault(world.clock.now, chance.choice(("kill", "power")), 1.0, None, 0))
+        await asyncio.sleep(chance.uniform(2, 12))
+
+
+def _submit(world: ClientWorld, node: SimulatedNode, command: EnableHistory | EraseHistory) -> None:
+    world.tell(f"the admin sends {command} to {node.node_id}")
+    point = "a journal was enabled" if isinstance(command, EnableHistory) else "a journal was erased"
+    response = node.service.submit(encode_command(command, JOURNAL_LEVEL))
+    response.addCallback(lambda _: world.marks.update([point]))
+    response.addErrback(lambda failure: failure.trap(BadCommand, NotLeader, OutcomeUnknown, ProposalDropped))
+    response.addErrback(world.report_failure)
