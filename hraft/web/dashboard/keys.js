@@ -28,7 +28,8 @@ export async function ask(path, body) {
 }
 
 export class Keys {
-  constructor(open, rights) {
+  constructor(open, rights, prefixChanged) {
+    this.prefixChanged = prefixChanged;
     this.open = open;
     this.rights = rights;
     // `name` is the prefix of the listed keys, which may contain any bytes. `prefix` is the same prefix, percent-encoded.
@@ -70,6 +71,7 @@ export class Keys {
     byId('prefix').value = isTypable(name) ? name.key : '';
     byId('prefix').placeholder = isTypable(name) ? 'all keys' : shownKey(name);
     byId('up').hidden = this.prefix === '';
+    this.prefixChanged();
     return this.load(null, true);
   }
 

@@ -2,10 +2,11 @@
 
 import { fragmentOf, readAddress, writeAddress } from './address.js';
 import { announce, byId, linkTo, make, say, sentence, timeOf } from './elements.js';
+import { Changes } from './changes.js';
 import { Connection } from './connection.js';
 import { Keys } from './keys.js';
 import { Locks } from './locks.js';
-import { inQuery, visible } from './names.js';
+import { inQuery, shownKey, visible } from './names.js';
 import { Overview } from './overview.js';
 import { Rights } from './rights.js';
 import { hasAlarm, stateOf } from './state.js';
@@ -16,15 +17,31 @@ const ICONS = { warning: 'icon-warning.svg', bad: 'icon-bad.svg' };
 
 const overview = new Overview();
 const rights = new Rights();
-const values = new Values(() => keys.load(keys.after), rights);
-const keys = new Keys((record, prefix) => {
-  writeAddress(keys.name, record);
-  values.open(record, prefix, keys.level);
+const values = new Values(() => {
+  keys.load(keys.after);
+  loadFolderHistory();
 }, rights);
+const keys = new Keys(openKey, rights, loadFolderHistory);
+const folderHistory = new Changes(byId('folder-history'), (change) =>
+  make('button', { type: 'button', className: 'link mono', textContent: shownKey(change), onclick: () => openKey(change) }),
+);
 const locks = new Locks(rights);
 let nodeName = location.host;
 let hadSplitBrain = false;
 let hasFigures = false;
+
+function openKey(record, prefix) {
+  writeAddress(keys.name, record);
+  values.open(record, prefix, keys.level);
+}
+
+function loadFolderHistory() {
+  if (!byId('folder-history').open) folderHistory.clear();
+  else if (!keys.prefix && !rights.mayReadAll) folderHistory.clear('Open one of your prefixes to see its changes.');
+  else folderHistory.load('prefix', keys.name, keys.level);
+}
+byId('folder-history').addEventListener('toggle', loadFolderHistory);
+byId('folder-history-refresh').addEventListener('click', loadFolderHistory);
 
 // Show the prefix and the key that the address names, after a link or the browser's back button has changed it.
 function followAddress() {

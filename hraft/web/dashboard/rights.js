@@ -14,6 +14,11 @@ export class Rights {
     this.user = await ask('v1/user').catch(() => this.user);
   }
 
+  get mayReadAll() {
+    const { keys } = this.user;
+    return keys === null || keys.some((rule) => rule.prefix === '');
+  }
+
   // Whether the user may write at least one key.
   get mayWriteSome() {
     const { role, keys } = this.user;

@@ -1,7 +1,8 @@
 // The dialog that shows and edits one key. Each write is conditional on the displayed revision, so it cannot overwrite a
 // concurrent change.
 
-import { announce, byId, number, sentence } from './elements.js';
+import { Changes } from './changes.js';
+import { announce, byId, make, number, sentence } from './elements.js';
 import { ask, bytesIn } from './keys.js';
 import { bytesOf, hex, hiddenIn, inQuery, isTypable, keyBytes, nameOf, shownKey, visible } from './names.js';
 
@@ -12,6 +13,7 @@ export class Values {
     this.changed = changed;
     this.rights = rights;
     this.dialog = byId('value');
+    this.history = new Changes(byId('value-history'), (change) => this.restoreButton(change));
     byId('value-form').addEventListener('submit', (event) => {
       event.preventDefault();
       this.save();
@@ -20,7 +22,11 @@ export class Values {
     byId('value-delete').addEventListener('click', () => this.remove());
     byId('value-overwrite').addEventListener('click', () => this.overwrite());
     byId('value-reload').addEventListener('click', () => this.show(this.current));
-    byId('value-text').addEventListener('input', () => (byId('value-save').disabled = false));
+    byId('value-text').addEventListener('input', () => {
+      byId('value-save').disabled = false;
+      byId('value-restored').hidden = true;
+      this.restoredBase64 = undefined;
+    });
   }
 
   // Open the dialog for the key of `record`. If `record` is null, open it for a new key that starts with `prefix`. `level` is the
@@ -28,6 +34,8 @@ export class Values {
   async open(record, prefix, level) {
     this.name = record && (record.key_base64 === undefined ? { key: record.key } : { key_base64: record.key_base64 });
     this.show(null);
+    this.history.clear();
+    byId('value-history').hidden = true;
     // An input field drops newlines, so it cannot hold every prefix. Such a prefix is shown as fixed text next to the field.
     this.folder = record || isTypable(prefix) ? { key: '' } : prefix;
     byId('value-folder').textContent = shownKey(this.folder) && `after ${shownKey(this.folder)}`;
@@ -45,9 +53,48 @@ export class Values {
       if (name !== this.name) return; // The dialog shows another key by now.
       if (page.kvs.length) this.show(page.kvs[0]);
       else this.problem(`This key does not exist.${this.isReadOnly ? '' : ' “Save” creates it.'}`);
+      // The history is read second, so that a late value cannot replace a restored one in the editor.
+      this.loadHistory(level);
     } catch (error) {
-      this.problem(`The value could not be read: ${error.message}.`);
+      if (name === this.name) this.problem(`The value could not be read: ${error.message}.`);
     }
+  }
+
+  loadHistory(level) {
+    byId('value-history').hidden = false;
+    this.history.load('key', this.name, level);
+  }
+
+  // Return a button that restores the value from before a change, or null if that value cannot be restored.
+  restoreButton(change) {
+    if (this.isReadOnly || (change.old ?? change.old_base64) === undefined) return null;
+    if ([change.old, this.current?.value].some((value) => isCheckpoint(this.name, value))) return null;
+    const attributes = { 'aria-label': `Restore the value from before revision ${change.revision}` };
+    return make('button', { type: 'button', textContent: 'Restore', attributes, onclick: () => this.restore(change) });
+  }
+
+  // Fill the editor with the old value of a change. Nothing is written until the user saves.
+  restore(change) {
+    const isEdited = byId('value-text').value !== this.original.replace(/\r\n?/g, '\n');
+    if (isEdited && !confirm('Replace your unsaved edits with the old value?')) return;
+    this.fill(change.old, change.old_base64);
+    this.restoredBase64 = change.old_base64;
+    const lease = this.current?.lease ? ' The key keeps its lease, so it still expires.' : '';
+    byId('value-restored').textContent = `This is the value from before revision ${change.revision}. “Save” writes it.${lease}`;
+    byId('value-restored').hidden = false;
+    byId('value-save').disabled = false;
+    this.disarm();
+    this.dialog.scrollTop = 0;
+    byId('value-text').focus();
+  }
+
+  // Put a value into the editor. A binary value is passed as `base64`, and is shown above the empty textarea.
+  fill(text, base64) {
+    const isText = base64 === undefined;
+    byId('value-text').value = this.original = text ?? '';
+    byId('value-label').textContent = isText ? 'Value' : 'New value, replaces these bytes';
+    byId('value-bytes').hidden = isText;
+    if (!isText) byId('value-bytes').textContent = dump(bytesOf(base64));
   }
 
   // `record` is null if the key does not exist.
@@ -58,14 +105,13 @@ export class Values {
     const isReadOnly = (this.isReadOnly = !isNew && !this.rights.mayWrite(this.name));
     byId('value-title').textContent = isNew ? 'New key' : shownKey(this.name);
     byId('value-key').readOnly = !isNew;
-    byId('value-text').value = record?.value ?? '';
+    this.fill(record?.value, record?.value_base64);
+    this.restoredBase64 = undefined;
+    byId('value-restored').hidden = true;
     this.confirmedText = null;
     this.shown = record?.value ?? '';
     byId('value-text').readOnly = isReadOnly;
     byId('value-text').hidden = byId('value-label').hidden = isReadOnly && !isText;
-    byId('value-label').textContent = isText ? 'Value' : 'New value, replaces these bytes';
-    byId('value-bytes').hidden = isText;
-    if (!isText) byId('value-bytes').textContent = dump(bytesOf(record.value_base64));
     byId('value-about').textContent = record ? `${about(record)}${isReadOnly ? '. Read-only: you do not have permission to change this key' : ''}` : isNew ? 'Creates the key; an existing key is not overwritten.' : '';
     byId('value-delete').hidden = !record || isReadOnly;
     byId('value-save').hidden = isReadOnly;
@@ -88,7 +134,8 @@ export class Values {
       this.confirmedText = text;
     }
     const name = this.name ?? this.typed;
-    const put = { ...name, value: withLineEnds(text, this.shown), lease: this.record?.lease ?? undefined };
+    const value = this.restoredBase64 ? { value_base64: this.restoredBase64 } : { value: withLineEnds(text, this.original) };
+    const put = { ...name, ...value, lease: this.record?.lease ?? undefined };
     await this.change(name, { put }, this.name ? 'Saved' : 'Created');
   }
 
@@ -124,6 +171,7 @@ export class Values {
       const answer = await ask('v1/txn', { compare, then: [operation], else: [{ get: name }] });
       if (!answer.succeeded) {
         this.conflict(answer.results[0].get.kvs[0] ?? null);
+        if (this.name) this.loadHistory('');
         return;
       }
     } catch (error) {
@@ -175,6 +223,21 @@ function parsed(text) {
   } catch {
     return undefined;
   }
+}
+
+// Return whether a key records the progress of a job. Restoring such a key could run the job twice. The rules are those of
+// hraft/client/checkpoints.py.
+function isCheckpoint(name, value) {
+  if (value === undefined) return false;
+  const key = new TextDecoder().decode(keyBytes(name));
+  if (/\/runs\//.test(key) && value.startsWith('{')) {
+    const run = parsed(value) ?? {};
+    return typeof run.last_run_at === 'string' && Number.isInteger(run.total_run_count) && typeof run.enable_utc === 'boolean';
+  }
+  if (key.startsWith('LIMITS:')) return /^\s*[+-]?\d+\s*$/.test(value);
+  if (!/\/once$/.test(key) || value === '0' || !/^( |[^\p{C}\p{Z}]){1,200}$/u.test(value)) return false;
+  const numbers = value.match(/\d+/g) ?? [];
+  return numbers.length === 1 || numbers[0]?.length >= 4;
 }
 
 // Restore the line endings of `original` in the edited `text`, because a textarea converts all line endings to LF. Unchanged

@@ -1,0 +1,167 @@
+"""The history of keys and folders on the dashboard, in a real browser."""
+
+from __future__ import annotations
+
+import base64
+import json
+import subprocess
+import sys
+
+import pytest
+
+from hraft.client.checkpoints import is_checkpoint
+from tests.support.browser import DashboardTab, chromium
+from tests.support.dashboard_steps import EVIL, stored
+
+RESTORE = "#value-history button:text-is('Restore')"
+LATEST_CHANGES = "#folder-history > summary"
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as started:
+        yield started
+
+
+@pytest.fixture
+def node(cluster):
+    return cluster.start(1)[0]
+
+
+@pytest.fixture
+def tab(browser, node):
+    tab = DashboardTab(browser, node.http_address)
+    tab.wait_for("#state", "Healthy")
+    yield tab
+    tab.context.close()
+    assert [] == tab.complaints
+
+
+def put(node, key, *values):
+    for value in values:
+        node.ask("PUT", f"/v1/kv/{key}", value)
+
+
+def open_history(tab, key):
+    tab.page.evaluate("key => { location.hash = `key=${key}` }", key)
+    tab.page.wait_for_selector(f"#value-title:text-is('{key}')")
+    tab.wait_for("#value-history", "reaches back")
+
+
+def save(tab, button="#value-save"):
+    tab.page.click(button)
+    tab.page.wait_for_selector("#value", state="hidden")
+    tab.page.wait_for_url(lambda url: "key=" not in url)
+
+
+def test_a_restored_value_is_saved_byte_for_byte(node, tab):
+    for number, (old, new) in enumerate([(b"a\r\nb\nc\r", b"a\nb"), (b"a\nb", b"a\r\nb"), (b"\xff\0", b"x"), (b"", b"\xff")]):
+        put(node, f"k{number}", old, new)
+        open_history(tab, f"k{number}")
+        tab.page.click(RESTORE)
+        save(tab)
+        record = node.ask("GET", f"/v1/kv/k{number}").json()
+        assert old == (record["value"].encode() if "value" in record else base64.b64decode(record["value_base64"]))
+
+
+def test_restoring_overwrites_neither_unsaved_edits_nor_a_concurrent_change(cluster, node, tab):
+    put(node, "colour", b"red", b"green")
+    open_history(tab, "colour")
+    answers = ["dismiss", "accept"]
+    tab.page.on("dialog", lambda dialog: getattr(dialog, answers.pop(0))())
+    tab.page.fill("#value-text", "typed")
+    for expected in ("typed", "red"):
+        tab.page.click(RESTORE)
+        assert expected == tab.page.input_value("#value-text")
+    assert "green" == stored(cluster, "colour")
+    put(node, "colour", b"blue")
+    tab.page.click("#value-save")
+    tab.wait_for("#value-history", "blue")
+    assert "blue" == stored(cluster, "colour")
+    save(tab, "#value-overwrite")
+    assert "red" == stored(cluster, "colour")
+
+
+def test_a_deleted_key_is_restored_from_behind_a_large_revision(cluster, node, tab):
+    put(node, "web/gone", EVIL.encode())
+    node.ask("DELETE", "/v1/kv/web/gone")
+    puts = [{"put": {"key": f"web/many/{number}", "value": "x"}} for number in range(120)]
+    node.ask("POST", "/v1/txn", json.dumps({"then": puts}).encode())
+    tab.page.click("#key-list button:text-is('web/')")
+    tab.page.click(LATEST_CHANGES)
+    tab.wait_for("#folder-history", "hraft history --prefix web/ --enable")
+    tab.page.click("#folder-history :text-is('Older changes')")
+    tab.wait_for("#folder-history", EVIL)
+    assert "At least 50 keys" == tab.text("#folder-history li details")
+    tab.picture("folder-history")
+    tab.page.click("#folder-history button:text-is('web/gone')")
+    tab.page.click(RESTORE)
+    save(tab)
+    assert EVIL == stored(cluster, "web/gone")
+
+
+def test_only_checkpoints_have_no_restore_button(node, tab):
+    run = b'{"last_run_at": "2027", "total_run_count": 1, "enable_utc": true}'
+    periods = [b"2027-03", b"release-4", b"0", b"23:59", b"yes", b"1\n"]
+    values = {"a/runs/x": run, "a/runs/y": b"{}", "LIMITS:a": b"3", "LIMITS:b": b"many"}
+    values |= {f"job{number}/once": period for number, period in enumerate(periods)}
+    for key, value in values.items():
+        put(node, key, value, b"other")
+        open_history(tab, key)
+        assert is_checkpoint(key.encode(), value) == tab.page.is_hidden(RESTORE), key
+
+
+def test_a_late_history_is_not_shown_for_another_key(node, tab):
+    put(node, "slow", b"late", b"later")
+    held = []
+    tab.page.route("**/v1/history?key=slow*", lambda route: held.append(route))
+    with tab.page.expect_request("**/v1/history*"):
+        tab.page.click("#key-list button")
+    open_history(tab, "fast")
+    with tab.page.expect_request_finished(lambda request: "key=slow" in request.url):
+        held[0].continue_()
+    put(node, "next", b"1")
+    tab.wait_for("#key-list", "next")
+    assert 0 == tab.page.locator("#value-history li").count()
+
+
+def test_the_history_is_read_only_on_request(node, tab):
+    reads = []
+    tab.page.on("request", lambda request: "v1/history" in request.url and reads.append(request.url))
+    tab.page.click(LATEST_CHANGES)
+    tab.wait_for("#folder-history", "No changes")
+    put(node, "colour", b"red")
+    tab.wait_for("#key-list", "colour")
+    tab.page.click("#folder-history-refresh")
+    tab.wait_for("#folder-history", "colour")
+    assert 2 == len(reads)
+
+
+def test_a_limited_reader_sees_the_author_and_the_difference_but_cannot_restore(cluster, browser):
+    users = cluster.folder / "users"
+    for name, *options in (("ada", "--role", "admin"), ("web", "--role", "read", "--read", "web/")):
+        command = [sys.executable, "-m", "hraft", "users", "add", str(users), name, *options]
+        subprocess.run(command, input=b"correct horse\n", env=cluster.environment, check=True, capture_output=True)
+    node = cluster.node("--auth", f"file:{users}").start().wait_until_started()
+    ada = DashboardTab(browser, node.http_address, http_credentials={"username": "ada", "password": "correct horse"})
+    ada.wait_for("#state", "Healthy")
+    assert ada.context.request.put(f"http://{node.http_address}/v1/history?prefix=web/").ok
+    for size in (20, 500):
+        open_history(ada, "web/db")
+        ada.page.fill("#value-text", json.dumps({"hosts": [f"db{number}.example.com" for number in range(12)], "pool": size}))
+        save(ada)
+    open_history(ada, "web/db")
+    ada.page.click(RESTORE)
+    ada.picture("history", whole=False)
+    login = {"username": "web", "password": "correct horse"}
+    reader = DashboardTab(browser, node.http_address, http_credentials=login, viewport={"width": 360, "height": 740})
+    reader.wait_for("#user", "some keys")
+    reader.page.click(LATEST_CHANGES)
+    reader.wait_for("#folder-history", "Open one of your prefixes")
+    reader.page.click("#key-list button")
+    reader.page.click("#folder-history button:text-is('web/db')")
+    for text in ("by ada", '"pool": 20', '"pool": 500'):
+        reader.wait_for("#value-history", text)
+    assert "--enable" not in reader.text("#value-history")
+    assert reader.page.is_hidden(RESTORE)
+    assert 360 == reader.page.evaluate("document.documentElement.scrollWidth")
