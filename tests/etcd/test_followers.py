@@ -38,7 +38,7 @@ class FollowerTests(SynchronousTestCase):
         self.leader, self.node = self.cluster.the_leader(), self.cluster.followers()[0].service
         self.leases = FakeLeaseClock(self.node, clock=self.cluster.clock)
         self.service = EtcdService(self.node, self.leases, Logins({"admin": USERS["admin"]}, at_once, Clock().seconds))
-        self.executor = Executor(self.node, Scheduler(self.cluster.clock))
+        self.executor = Executor(self.node, Scheduler(self.cluster.clock), self.cluster.clock.seconds)
 
     def carry_out(self, plan):
         return self.cluster.wait_for(maybeDeferred(self.executor.execute, plan))

@@ -163,7 +163,7 @@ class LargeRangeTests(SynchronousTestCase):
         for number in range(3000):
             self.node.put(Set(b"%04d" % number, b"%d" % (number % 10)))
         self.service = EtcdService(self.node, FakeLeaseClock(self.node))  # type: ignore[arg-type]
-        self.executor = Executor(self.node, Scheduler(self.clock))  # type: ignore[arg-type]
+        self.executor = Executor(self.node, Scheduler(self.clock), self.clock.seconds)  # type: ignore[arg-type]
 
     def range(self, **members: Any) -> Deferred[RangeResponse]:
         plan = self.service.range(RangeRequest(b"\0", b"\0", **members), Request(b"POST", b"/v3/kv/range", b"", b""))

@@ -102,6 +102,15 @@ EXAMPLES = (
     Example("DELETE", "/v1/kv?prefix=web/", WRITE_WEB),
     Example("DELETE", "/v1/kv?prefix=shared/", WRITE_ALL),
     Example("DELETE", "/v1/kv?prefix=&all", WRITE_ALL),
+    # the history
+    Example("GET", "/v1/history", USERS),
+    Example("GET", "/v1/history?key=shared/a", READ_SHARED),
+    Example("GET", "/v1/history?key=other/a", READ_ALL),
+    Example("GET", "/v1/history?prefix=web/", READ_WEB),
+    Example("GET", "/v1/history?prefix=web", READ_ALL),
+    Example("GET", "/v1/history?prefix=", READ_ALL),
+    Example("PUT", "/v1/history?prefix=web/", ADMIN),
+    Example("DELETE", "/v1/history?prefix=web/", ADMIN),
     # transactions: each place where a key may stand
     txn(WRITE_WEB, then=[put("web/a")]),
     txn(WRITE_ALL, then=[put("web/a"), put("other/a")]),

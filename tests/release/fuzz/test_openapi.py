@@ -108,8 +108,8 @@ class ConformanceTests(TestCase):
         for found in schemathesis.openapi.from_dict(document).get_all_operations():
             operation = found.ok()
             statuses = _statuses(operation, checks)
-            # Users can only be changed if authentication is on.
-            understood = {409} if operation.path.startswith("/v1/user") else {200, 201, 404}
+            # Users can only be changed if authentication is on, and only a recorded prefix can be erased.
+            understood = {409} if operation.path.startswith(("/v1/user", "/v1/history")) else {200, 201, 404}
             self.assertTrue(statuses & (understood | {200}), f"{operation.label} was never understood: {statuses}")
 
 

@@ -38,7 +38,11 @@ KINDS = get_args(AlarmKind)
 
 #: Requests are sent without a query or a body, unless that is invalid.
 PARAMETERS = {"key": "a", "name": "main.js", "check": "disk", "id": "999", "client": "999"}
-QUERIES = {("DELETE", "/v1/kv"): "prefix=b", ("POST", "/v1/revision"): "at_least=1"}
+QUERIES = {
+    ("DELETE", "/v1/kv"): "prefix=b",
+    ("POST", "/v1/revision"): "at_least=1",
+    **{(method, "/v1/history"): "prefix=a" for method in ("GET", "PUT", "DELETE")},
+}
 BODIES = {
     ("POST", "/key"): {"a": "1"},
     ("POST", "/key/{key}"): {"a": "1"},

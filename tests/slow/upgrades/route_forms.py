@@ -88,6 +88,11 @@ _KEYS = {
         },
     ),
     "raise the revision": _send("POST", "/v1/revision?at_least=<r+50>"),
+    # How far back the history reaches depends on the earlier forms, so only the status is compared.
+    "history of a key": _about_node("/v1/history?key=b&since=<r+0>"),
+    "history of a prefix": _about_node("/v1/history?prefix=&before=<r+1>&after=a&limit=1"),
+    "enable a history": _twice("PUT", "/v1/history?prefix=a") + _send("DELETE", "/v1/history?prefix=a"),
+    "erase a missing history": _twice("DELETE", "/v1/history?prefix=a"),
     "hraftd: read": _get("/key/a"),
     "hraftd: set": _send("POST", "/key", {"a": "2"}),
     "hraftd: set with a ttl": _send("POST", f"/key?ttl={HOUR_SECONDS}", {"new": "2"}),

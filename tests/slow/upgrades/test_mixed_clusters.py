@@ -118,7 +118,7 @@ def test_each_form_has_the_new_outcome_or_is_refused(cluster, release, expected,
                     differences[pair, name] = outcome
             assert len(refused) < len(forms) / 5, (pair, refused)
             if RELEASES[release].feature_level == FEATURE_LEVEL and old not in (receiver, leader):
-                assert [] == refused
+                assert ["enable a history"] == refused
     listed = old_behaviour(release)
     unlisted = [
         f"{pair}: {name}\n  expected: {expected[name]}\n  found:    {outcome}"

@@ -19,6 +19,7 @@ from hraft import limits
 from hraft.auth.users import hash_token
 from hraft.etcd import messages as etcd
 from hraft.kv.commands import Once, OpenSession, Put, RevokeLease, Set, SetUser, Transaction
+from hraft.kv.journals import ENTRY_BYTES
 from hraft.kv.users import Rule, User
 from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT
 from tests.support.node_clusters import EAGER
@@ -28,6 +29,7 @@ from tests.support.stalls.reactor import Socket
 
 ROWS: dict[str, Row] = {}
 HISTORY = limits.DEFAULTS.history_events_count
+JOURNAL_ENTRIES = limits.JOURNAL_BYTES // ENTRY_BYTES
 #: Only the quota limits the keys.
 KEYS = 1_000_000
 #: Waiting calls of etcd's locks and elections, and the size of a range: docs/etcd.md.
@@ -282,6 +284,58 @@ def watchers_get_a_snapshot_from_the_leader(node, size):
     with node.counting():
         node.cluster.network.heal()
         node.told(watchers, b"}]}")
+
+
+# --- journals ------------------------------------------------------------------------------------
+
+
+def record(node: Node, prefixes: list[str]) -> None:
+    node.service._runtime.upgrade.raise_on_demand()
+    node.run(0.1)
+    for prefix in prefixes:
+        node.ask("PUT", f"/v1/history?prefix={prefix}")
+
+
+def read_journals(node: Node, changes_count: int, keys_count: int, value_bytes: int) -> None:
+    """Write the same number of changes into each of eight journals, and read them in several ways."""
+    record(node, [f"k/{journal}/" for journal in range(8)])
+    node.put(
+        Put(b"k/%d/%d" % (journal, number % keys_count), b"%0*d" % (value_bytes, number))
+        for number in range(changes_count)
+        for journal in range(8)
+    )
+    with node.counting():
+        for query in ("", "prefix=k/", "key=k/0/0", f"prefix=k/&before={node.store.oldest_revision + 2}"):
+            node.ask("GET", f"/v1/history?{query}")
+
+
+@row("JOURNAL_BYTES history_events_count", JOURNAL_ENTRIES, counts_copies=True, is_quick=False)
+def journals_x_history_are_read(node, size):
+    read_journals(node, size, size, 1)
+
+
+@row("JOURNAL_BYTES JOURNAL_CHANGES_COUNT history_bytes", 250_000, counts_copies=True, is_quick=False)
+def journals_with_large_values_are_read(node, size):
+    read_journals(node, 2 * limits.JOURNAL_CHANGES_COUNT, 8, size)
+
+
+@row("JOURNAL_BYTES DELETE_KEYS_COUNT", limits.DELETE_KEYS_COUNT)
+def a_deletion_x_a_full_journal(node, size):
+    record(node, ["k"])
+    fill(node, size)
+    node.put(Put(b"kept/%d" % number, b"v") for number in range(JOURNAL_ENTRIES - size))
+    with node.counting():
+        node.ask("DELETE", "/v1/kv?prefix=k/")
+        node.ask("GET", "/v1/history?prefix=k/")
+
+
+@row("JOURNAL_BYTES DELETE_KEYS_COUNT", limits.DELETE_KEYS_COUNT, is_quick=False)
+def a_deletion_x_a_journal_of_single_puts(node, size):
+    record(node, ["k"])
+    fill(node, size)
+    node.apply(Set(b"kept/%d" % number, b"v") for number in range(JOURNAL_ENTRIES))
+    with node.counting():
+        node.ask("DELETE", "/v1/kv?prefix=k/")
 
 
 # --- locks and elections -------------------------------------------------------------------------
