@@ -75,8 +75,14 @@ class Retries:
     """
 
     def __init__(
-        self, environment: Environment, conditions: Conditions, contact: LeaderReachability, answers: ResponseScheduler
+        self,
+        environment: Environment,
+        conditions: Conditions,
+        contact: LeaderReachability,
+        answers: ResponseScheduler,
+        applier: Applier,
     ) -> None:
+        self._applier = applier
         self._answers = answers
         self._clock = environment.clock
         self._conditions = conditions
@@ -122,13 +128,16 @@ class Retries:
     def _next_leader(self, deadline: float) -> Deferred[None]:
         """Return a Deferred that fires when a new leader can be reached, but at the latest after an election timeout.
 
-        It also fires at `deadline`, if that comes first.
+        It also fires at `deadline`, and when the feature level changes, because a command that raises the level needs a retry.
         """
         waiting: Deferred[None] = Deferred()
         self._waiting.append(waiting)
         if len(self._waiting) == 1:
             contact, seen = self._contact, self._contact.leader()
-            self._conditions.until(lambda: contact.leader() not in (None, seen), self._round_seconds).addCallback(self._wake)
+            applier, level = self._applier, self._applier.configuration.feature_level
+            self._conditions.until(
+                lambda: contact.leader() not in (None, seen) or applier.configuration.feature_level != level, self._round_seconds
+            ).addCallback(self._wake)
         return waiting.addTimeout(max(0.0, deadline - self._clock.seconds()), self._timeouts, lambda _, seconds: None)
 
     def _wake(self, _: bool) -> None:

@@ -66,6 +66,13 @@ def test_the_followers_stamp_as_soon_as_the_enabling_is_acknowledged(cluster, na
     assert {JOURNAL_LEVEL} == levels(cluster)
 
 
+@pytest.mark.parametrize("name", ["node0", "node1"], ids=["leader", "follower"])
+def test_the_enabling_does_not_wait_for_an_election_timeout(cluster, name):
+    service = cluster.members[name].service
+    deadline_seconds = service._environment.timing.election_timeout_seconds / 2
+    assert cluster.wait_for(service.submit(ENABLE, deadline_seconds)).error is None
+
+
 def test_a_follower_leaves_the_decision_to_the_leader(cluster):
     cluster.members["node2"].crash()
     assert isinstance(Outcome(cluster.members["node1"].service.propose(ENABLE)).error, NotLeader)

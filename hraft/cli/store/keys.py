@@ -187,7 +187,7 @@ def delete(
 
     async def body(client: Client) -> tuple[int, int]:
         if prefix is not None and in_parts:
-            from hraft.cli.history.undo_hint import hinting_at_undo  # Loaded lazily, so that `get` and `put` start faster.
+            from hraft.cli.store.history.undo_hint import hinting_at_undo  # Loaded lazily, so that `get` and `put` start faster.
 
             async with hinting_at_undo(session, client, "deletion", prefix) as on_change:
                 return await delete_in_parts(session, client, bytes_of(prefix), on_change)

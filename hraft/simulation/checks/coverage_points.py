@@ -251,7 +251,7 @@ class CoveragePoints(Observer):
             self.hit("a crash lost writes without fsync")
         if instance.writer.current_job is not None and not node.is_stalled:
             self.hit("a node crashed during a save")
-        if instance.was_leader and instance.runtime.upgrade.is_raising:
+        if instance.was_leader and instance.runtime.is_raising_level:
             self.hit("a leader crashed while it raised the level for a journal")
         saved = instance.state.persistence.persisted_hard_state
         for job in instance.writer.unreported:

@@ -33,7 +33,7 @@ async def switch_journal(world: ClientWorld, faults: Faults) -> None:
             node.running.process.callLater(0, _submit, world, node, command)
         await asyncio.sleep(chance.uniform(0.002, 0.005))
         leader = world.leader()
-        if leader is not None and leader.running.runtime.upgrade.is_raising and world.plan.faults and chance.random() < 0.6:
+        if leader is not None and leader.running.runtime.is_raising_level and world.plan.faults and chance.random() < 0.6:
             world.marks["a leader crashed while it raised the level for a journal"] += 1
             await faults.inflict(Fault(world.clock.now, chance.choice(("kill", "power")), 1.0, None, 0))
         await asyncio.sleep(chance.uniform(2, 12))

@@ -34,7 +34,7 @@ class JournalStart(Observer):
         return None
 
     def after_event(self, node: SimulatedNode, event: DelayedCall) -> None:
-        if self._is_crash_pending and node.running.runtime.upgrade.is_raising:
+        if self._is_crash_pending and node.running.runtime.is_raising_level:
             self._is_crash_pending = False
             self._world.clock.schedule(self._random.choice((0.0, 0.002, 0.01)), None, self._crash)
 

@@ -24,7 +24,7 @@ def directory(tmp_path, monkeypatch):
 def way(request, monkeypatch):
     """The subcommand of the hint. A node of 0.9 has no route for `hraft undo`."""
     if request.param == "export":
-        monkeypatch.setattr("hraft.cli.history.reading.PATH", "/v1/unknown")
+        monkeypatch.setattr("hraft.cli.store.history.reading.PATH", "/v1/unknown")
     return request.param
 
 

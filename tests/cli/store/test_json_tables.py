@@ -59,6 +59,15 @@ def test_the_keys_of_an_earlier_import_are_replaced_at_one_revision(node):
 def test_the_hint_undoes_the_import(node):
     node.imports(FILE, "--prefix", "p/")
     before = node.values("p/")
+    words = shlex.split(node.imports(FILE, *WITH_MODEL)[0].stderr.splitlines()[-1])
+    run(node, *words[words.index("undo", words.index("hraft")) :])
+    assert before == node.values("p/")
+
+
+def test_the_hint_for_a_node_without_a_history_undoes_the_import(node, monkeypatch):
+    monkeypatch.setattr("hraft.cli.store.history.reading.PATH", "/v1/unknown")
+    node.imports(FILE, "--prefix", "p/")
+    before = node.values("p/")
     export, undo = (shlex.split(line) for line in node.imports(FILE, *WITH_MODEL)[0].stderr.splitlines()[-2:])
     text = run(node, *export[export.index("export") : -2])[1]
     node.imports(json.loads(text), *undo[undo.index("import") + 2 :])

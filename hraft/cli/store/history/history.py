@@ -7,11 +7,11 @@ import sys
 import click
 
 from hraft import limits
-from hraft.cli.history.listing import list_changes, note, shown_time
-from hraft.cli.history.reading import PATH, Selection, naming_old_node, read_page
 from hraft.cli.printing import shown
 from hraft.cli.session import NO, Session, bytes_of, pass_session
 from hraft.cli.store.hints import hint_at_prefix
+from hraft.cli.store.history.listing import list_changes, note, shown_time
+from hraft.cli.store.history.reading import PATH, Selection, naming_old_node, read_page
 from hraft.client.client import Client
 from hraft.client.errors import OutcomeUnknown, Unavailable
 from hraft.client.wire.encoding import query_of

@@ -9,9 +9,9 @@ from operator import attrgetter
 from typing import Final
 
 from hraft import limits
-from hraft.cli.history.reading import PastChange, PastChanges, Selection, read_changes
 from hraft.cli.printing import counted, print_error, shown
 from hraft.cli.session import Session
+from hraft.cli.store.history.reading import PastChange, PastChanges, Selection, read_changes
 from hraft.client.client import Client
 from hraft.operating_system.shell import quote
 

@@ -6,7 +6,7 @@ import pytest
 
 from hraft.client.errors import OutcomeUnknown
 from hraft.kv.commands import Put, Set, SetMany, Transaction
-from tests.cli.history.history_cases import HistoryNode
+from tests.cli.store.history.history_cases import HistoryNode
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from hraft.kv.commands import DeleteRange, Increment, Put, Set, SetMany, Transaction
-from tests.cli.history.history_cases import HistoryNode
+from tests.cli.store.history.history_cases import HistoryNode
 
 PREFIX = ("--prefix", "p/")
 KEYS = ["p/a", "p/b", "p/c", "p/d"]
@@ -35,15 +35,15 @@ def test_an_undo_never_overwrites_a_change_that_it_was_not_given(seed, monkeypat
 
     def write():
         before = node.revision
-        if random.random() < 0.5:
-            node.write(random.choice(KEYS), random.choice([None, "x", "y"]))
+        if dice.random() < 0.5:
+            node.write(dice.choice(KEYS), dice.choice([None, "x", "y"]))
         else:
-            set_all(node, ["q", *random.sample(KEYS, 2)], random.choice("xyz"))
+            set_all(node, ["q", *dice.sample(KEYS, 2)], dice.choice("xyz"))
         foreign.update(range(before + 1, node.revision + 1))
 
     def interfere():
         node.before = {}
-        if random.random() < 0.3:
+        if dice.random() < 0.3:
             node.hraft(*words)
         else:
             write()
@@ -56,16 +56,16 @@ def test_an_undo_never_overwrites_a_change_that_it_was_not_given(seed, monkeypat
         return [each for each in found if each[2] != each[3]]
 
     if seed % 4 > 1:  # Write in parts.
-        monkeypatch.setattr("hraft.cli.history.undo.fits_into_transaction", lambda *_: False)
+        monkeypatch.setattr("hraft.cli.store.history.undo.fits_into_transaction", lambda *_: False)
         monkeypatch.setattr("hraft.cli.store.bulk_write._KEYS_COUNT", 2)
-    random, node, foreign, undone_count = Random(seed), HistoryNode(seed % 2), set(), 0
+    dice, node, foreign, undone_count = Random(seed), HistoryNode(seed % 2), set(), 0
     for _ in range(20):
         for _ in range(3):
             write()
         start = node.revision
-        named = random.sample(range(start - 2, start + 1), random.randint(1, 3))
-        words = ["undo", *PREFIX, *named, *random.choice([[], ["--partial"]])]
-        node.before = {random.randint(1, 6): interfere}
+        named = dice.sample(range(start - 2, start + 1), dice.randint(1, 3))
+        words = ["undo", *PREFIX, *named, *dice.choice([[], ["--partial"]])]
+        node.before = {dice.randint(1, 6): interfere}
         node.hraft(*words)
         everything = changes()
         for revision, key, _, new in everything:
@@ -106,11 +106,44 @@ def test_a_key_that_returns_to_its_value_during_the_command_is_not_written(node,
     assert (5, {"p/a": "y"}) == (node.hraft("undo", "p/a", wrong)[0], node.contents())
 
 
-def test_a_key_that_is_created_and_deleted_during_the_command_gets_a_warning(node):
-    node.write("p/job", "send")
-    wrong = node.write("p/job", None)
-    node.before = {3: lambda: (node.write("p/job", "send"), node.write("p/job", None))}
-    assert f"deleted it again, at revision {wrong + 2}" in node.hraft("undo", "p/job", wrong)[2]
+def run_job(node, key):
+    return lambda: (node.write(key, "send"), node.write(key, None))
+
+
+def test_a_key_that_is_created_and_deleted_during_the_command_stays_deleted_or_is_reported(node):
+    outcomes = []
+    for request_number in (2, 3, 4):
+        key = f"p/job{request_number}"
+        _, wrong = run_job(node, key)()
+        node.before = {request_number: run_job(node, key)}
+        code, _, errors = node.hraft("undo", key, wrong)
+        assert f"deleted '{key}' again" in errors
+        outcomes.append((code, key in node.contents()))
+    assert [(5, False), (5, False), (4, True)] == outcomes
+
+
+def test_an_unfinished_undo_saves_the_values_that_it_may_have_pushed_out_of_the_history(node, tmp_path, monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    keys = [f"p/{number:03}" for number in range(200)]
+    set_all(node, keys, "old")
+    wrong = node.apply(Transaction((), (DeleteRange(b"p/", b"p0"),)))
+
+    def disturb():
+        if node.revision == wrong + 1:
+            run_job(node, keys[-1])()
+
+    node.before = dict.fromkeys(range(20), disturb)
+    code, _, errors = node.hraft("undo", *PREFIX, wrong)
+    [saved] = tmp_path.iterdir()
+    assert (4, True, False) == (code, str(saved) in errors, keys[-1] in node.contents())
+    node.hraft("import", saved)
+    assert dict.fromkeys(keys, "old") == node.contents()
+
+
+def test_two_counters_of_one_transaction_get_a_warning():
+    node = HistoryNode(is_recorded=False)
+    wrong = node.apply(Transaction((), (Increment(b"p/a", 1), Increment(b"p/b", 1))))
+    assert "counter" in node.hraft("undo", *PREFIX, wrong, "--dry-run")[2]
 
 
 def test_partial_skips_and_names_leases_checkpoints_and_later_changes(node):

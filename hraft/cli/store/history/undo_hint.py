@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
 
-from hraft.cli.history.reading import Selection, read_changes
-from hraft.cli.history.undo_plan import plan_undo
 from hraft.cli.printing import print_error
 from hraft.cli.session import Session, bytes_of
 from hraft.cli.store.bulk_write import OnChange
 from hraft.cli.store.hints import folder_of, hint_at_backup, hint_at_export
+from hraft.cli.store.history.reading import Selection, read_changes
+from hraft.cli.store.history.undo_plan import plan_undo
 from hraft.cli.store.history_budget import HistoryBudget
 from hraft.client.client import Client
 from hraft.errors import HraftError

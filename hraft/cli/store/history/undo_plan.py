@@ -7,7 +7,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from hraft import limits
-from hraft.cli.history.reading import PastChange, PastChanges, Selection
+from hraft.cli.store.history.reading import PastChange, PastChanges, Selection
 from hraft.cli.store.key_files.entries import quoted
 from hraft.cli.store.prefix_reading import read_each
 from hraft.client.checkpoints import is_checkpoint
@@ -72,6 +72,8 @@ async def plan_undo(client: Client, selection: Selection, past: PastChanges, rev
             if may_be_counter:
                 plan.warnings.append(f"if {quoted(key)} is a counter, setting it back makes it return the same numbers again")
             plan.reversals.append(Reversal(key, current, changes[0].old, 0 if stored is None else stored.mod_revision))
+    if len(changes_by_key) > 1 and all(_may_be_increment(changes[0]) for changes in changes_by_key.values()):
+        plan.warnings.append("all changed values are integers; a counter that is set back returns the same numbers again")
     return plan
 
 

@@ -4,23 +4,20 @@ from __future__ import annotations
 
 import re
 import sys
-from contextlib import suppress
 from typing import Final
 
 import click
 
-from hraft.cli.history.listing import list_changes, note, shown_values
-from hraft.cli.history.reading import Selection, read_changes
-from hraft.cli.history.undo_plan import Reversal, UndoPlan, UndoRefused, plan_undo
 from hraft.cli.printing import counted, field, shown
 from hraft.cli.session import USAGE, Session, bytes_of, pass_session
-from hraft.cli.store.bulk_write import batches, check_permissions, fits_into_transaction, reporting
+from hraft.cli.store.bulk_write import check_permissions
 from hraft.cli.store.hints import hint_at_prefix
-from hraft.cli.store.key_files.entries import quoted
+from hraft.cli.store.history.listing import list_changes, note, shown_values
+from hraft.cli.store.history.reading import Selection, read_changes
+from hraft.cli.store.history.undo_plan import UndoPlan, UndoRefused, plan_undo
+from hraft.cli.store.history.undo_writing import write_reversals
 from hraft.client.client import Client
-from hraft.client.errors import ConditionFailed, KeyNotFound
-from hraft.client.transactions import Compare, Comparison, Delete, Put, to_bytes
-from hraft.errors import HraftError
+from hraft.client.transactions import Put
 
 #: The number of changes that are shown if the user names no revision, and the number of obstacles in an error message.
 _SHOWN_COUNT: Final = 10
@@ -83,11 +80,9 @@ async def _undo(
     for warning in plan.warnings:
         session.warn(warning)
     await check_permissions(session, client, [Put(reversal.key, b"") for reversal in plan.reversals])
-    written = {} if is_dry_run else await _write(session, client, plan.reversals)
+    if not is_dry_run:
+        await write_reversals(session, client, selection, plan.reversals, past.revision)
     _print_result(session, plan, is_dry_run)
-    restored = {each.key: written[each.key] for each in plan.reversals if each.current is None and not is_dry_run}
-    if restored and max(written.values()) - past.revision > len(set(written.values())):  # Another client has written meanwhile.
-        await _warn_of_new_deletions(session, client, selection, past.revision, restored)
 
 
 def _refusal(plan: UndoPlan) -> UndoRefused:
@@ -97,66 +92,6 @@ def _refusal(plan: UndoPlan) -> UndoRefused:
     if plan.reversals:
         reasons.append(f"--partial puts back the other {counted(len(plan.reversals), 'key')}")
     return UndoRefused(f"nothing was undone: {'; '.join(reasons)}")
-
-
-async def _write(session: Session, client: Client, reversals: list[Reversal]) -> dict[bytes, int]:
-    """Write the keys in one transaction if they fit, and otherwise in parts. Return the revision of each key's write."""
-    if reversals and fits_into_transaction(_operations(reversals), _guards(reversals)):
-        parts = [reversals]
-    else:
-        by_key = {reversal.key: reversal for reversal in reversals}
-        puts = [Put(reversal.key, reversal.wanted or b"") for reversal in reversals]
-        parts = [[by_key[to_bytes(put.key)] for put in batch] for batch in batches(puts)]
-    if len(parts) > 1:
-        session.warn("the changes do not fit into one transaction, so programs can see a partial undo until it has finished")
-    written: dict[bytes, int] = {}
-    with reporting(session, len(reversals), "put back", "put back") as tally:
-        for part in parts:
-            tally.pending_count = len(part)
-            revision = await _write_part(client, part)
-            written.update((reversal.key, revision) for reversal in part)
-            tally.add(len(part))
-    return written
-
-
-async def _write_part(client: Client, part: list[Reversal]) -> int:
-    key, _, wanted, mod_revision = part[0]
-    if len(part) == 1 and wanted is not None:  # A large binary value fits into a put, but not into a transaction.
-        with suppress(ConditionFailed, KeyNotFound):
-            return (await client.put(key, wanted, if_revision=mod_revision or None, if_absent=not mod_revision)).revision
-    else:
-        result = await client.txn(_guards(part), _operations(part))
-        if result.succeeded:
-            return result.revision
-    raise UndoRefused("another client has just changed a key, so the write was refused; run the command again to see which")
-
-
-def _guards(reversals: list[Reversal]) -> list[Comparison]:
-    return [Compare(reversal.key).mod_revision == reversal.mod_revision for reversal in reversals]
-
-
-def _operations(reversals: list[Reversal]) -> list[Put | Delete]:
-    return [Delete(each.key) if each.wanted is None else Put(each.key, each.wanted) for each in reversals]
-
-
-async def _warn_of_new_deletions(
-    session: Session, client: Client, selection: Selection, read_revision: int, restored: dict[bytes, int]
-) -> None:
-    """Warn of each restored key that was created and deleted again during this command.
-
-    No guard can detect that case, because an absent key has no revision. `restored` has the revision of each key's write.
-    """
-    try:
-        past = await read_changes(session, client, selection, read_revision)
-    except HraftError as error:
-        session.warn(f"the keys are back, but the history cannot be checked for concurrent deletions: {error}")
-        return
-    for change in past.changes:
-        if change.new is None and change.revision < restored.get(change.key, 0):
-            session.warn(
-                f"{quoted(change.key)} was put back, although another client has just deleted it again, "
-                f"at revision {change.revision}; check whether the key should exist"
-            )
 
 
 def _print_result(session: Session, plan: UndoPlan, is_dry_run: bool) -> None:
