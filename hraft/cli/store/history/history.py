@@ -36,9 +36,9 @@ def history(
 
     By default, the changes come from the last 50,000 events of the whole store, and have no user and no time. After an admin has
     passed --enable, the cluster keeps the last 20 changes of each key with the prefix, with user and time. Up to eight prefixes
-    can be recorded, each in 8 MiB. Increments are not recorded, and keys that expire are never listed.
+    can be recorded, each in 8 MiB. Increments are not recorded, and values that expire are never listed.
 
-    Long values are cut to the part that differs, and a revision with many keys is folded into one line. --json prints each change
+    Long values are cut to their first difference, and a revision with many keys is shown as one line. --json prints each change
     in full.
     """
     if key is not None and prefix is not None:
@@ -76,7 +76,7 @@ def _list_prefixes(session: Session) -> None:
         session.printing.table(("PREFIX", "FROM REVISION", "OLDEST CHANGE"), rows)
     else:
         note(session, "no prefix that you may read is recorded; an admin runs: hraft history --prefix PREFIX --enable")
-    note(session, f"without recording, the history reaches back to revision {page['since_revision'] + 1}")
+    note(session, f"outside recorded prefixes, the history reaches back to revision {page['since_revision'] + 1}")
     note(session, "to list changes, run `hraft history KEY` or `hraft history --prefix PREFIX`")
 
 

@@ -108,7 +108,11 @@ def shown_values(old: bytes | None, new: bytes | None) -> tuple[str, str]:
     if max(len(old_text), len(new_text)) > _VALUE_CHARACTERS_COUNT:
         differences = (place for place, pair in enumerate(zip(old_text, new_text, strict=False)) if pair[0] != pair[1])
         start = max(0, next(differences, min(len(old_text), len(new_text))) - _CONTEXT_CHARACTERS_COUNT)
-    return "(none)" if old is None else _part(old_text, start), "(deleted)" if new is None else _part(new_text, start)
+    if old is None or new is None:
+        return "(none)" if old is None else _part(old_text, start), "(deleted)" if new is None else _part(new_text, start)
+    end = start + _VALUE_CHARACTERS_COUNT
+    is_rest_equal = old_text.endswith(new_text[end:]) and new_text.endswith(old_text[end:])
+    return _part(old_text, start), _part(new_text, start) + ("" if is_rest_equal else " (more differs; see --json)")
 
 
 def _part(text: str, start: int) -> str:

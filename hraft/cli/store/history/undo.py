@@ -34,9 +34,9 @@ def undo(session: Session, words: tuple[str, ...], prefix: str | None, is_dry_ru
 
     `hraft history` lists the revisions. Without a REVISION, this command only shows the latest changes, and exits with code 2.
 
-    Nothing is written, and the exit code is 5, if a key was changed again, has or had a lease, or is a job checkpoint. To undo
-    later changes as well, name their revisions, too. Keys that are already back are skipped, so a second run is safe. Up to 128
-    keys are written atomically. No settings model is validated.
+    Nothing is written, and the exit code is 5, if a key was changed again, has a lease, had one before the change, or is a job
+    checkpoint. To undo later changes as well, name their revisions, too. Keys that are already back are skipped, so a second run
+    is safe. Up to 128 keys are written atomically. No settings model is validated.
     """
     if prefix is None and words:
         name, *numbers = words
@@ -53,6 +53,8 @@ def undo(session: Session, words: tuple[str, ...], prefix: str | None, is_dry_ru
     if not numbers:
         _suggest(session, selection, name)
         sys.exit(USAGE)
+    if selection.is_prefix and name[-1].isalnum():
+        session.warn(f"{name!r} has no slash at its end, so it also selects keys such as {name + 'x/a'!r}")
     session.run(lambda client: _undo(session, client, selection, set(map(int, numbers)), is_dry_run, is_partial))
 
 
@@ -110,4 +112,6 @@ def _print_result(session: Session, plan: UndoPlan, is_dry_run: bool) -> None:
     line = f"{counted(len(plan.reversals), 'key')} {'would be put back' if is_dry_run else 'put back'}"
     if plan.unchanged_keys:
         line += f", {len(plan.unchanged_keys)} already back"
+    if plan.obstacles:
+        line += f", {len(plan.obstacles)} skipped"
     printing.line(line)

@@ -113,14 +113,14 @@ def _obstacle(changes: list[PastChange], stored: KeyValue | None, revisions: Col
         named = " ".join(map(str, later[: limits.JOURNAL_CHANGES_COUNT]))
         if len(later) > limits.JOURNAL_CHANGES_COUNT:
             named += " …"
-        return f"was changed again, at revision {named} (name later revisions to undo them, too)"
+        return f"was changed again, at revision{'s' if len(later) > 1 else ''} {named} (name later revisions to undo them, too)"
     if any(change.is_dropped for change in changes):
         return "was changed again so often that its earlier value is no longer recorded"
     if any(change.had_lease for change in changes):
         return "had a lease"
     following_values = [*(change.old for change in changes[1:]), None if stored is None else stored.value]
     if following_values != [change.new for change in changes]:
-        return "was changed again by a write that is not recorded, such as an increment"
+        return "was changed again by a write that is not recorded, such as an increment; to set it anyway, use `hraft put`"
     if stored is not None and is_checkpoint(stored.key, stored.value):
         return "is the checkpoint of a job, which could run twice; if it is a setting, use `hraft put`"
     return ""

@@ -95,7 +95,7 @@ def test_an_old_undo_does_not_bring_a_finished_job_back(node):
     wrong = node.write("p/job", None)
     node.hraft("undo", "p/job", wrong)
     node.write("p/job", None)
-    assert f"'p/job' was changed again, at revision {wrong + 1} {wrong + 2}" in refusal(node, "p/job", wrong)
+    assert f"'p/job' was changed again, at revisions {wrong + 1} {wrong + 2}" in refusal(node, "p/job", wrong)
 
 
 @pytest.mark.parametrize("request_number", [2, 3])
@@ -138,6 +138,18 @@ def test_an_unfinished_undo_saves_the_values_that_it_may_have_pushed_out_of_the_
     assert (4, True, False) == (code, str(saved) in errors, keys[-1] in node.contents())
     node.hraft("import", saved)
     assert dict.fromkeys(keys, "old") == node.contents()
+
+
+@pytest.mark.parametrize(("end", "has_more"), [("50", False), ("5", True)])
+def test_a_difference_beyond_the_shown_part_is_pointed_out(node, end, has_more):
+    middle = " and so on" * 8
+    node.write("p/a", f"dhl{middle}50")
+    wrong = node.write("p/a", f"fedex{middle}{end}")
+    assert has_more == ("more differs" in node.hraft("undo", "p/a", wrong)[1])
+
+
+def test_a_prefix_without_a_slash_gets_a_warning(node):
+    assert "no slash" in node.hraft("undo", "--prefix", "p/a", node.write("p/ab", "x"))[2]
 
 
 def test_two_counters_of_one_transaction_get_a_warning():
