@@ -42,6 +42,15 @@ async def _get(client: AsyncioClient, key: str, _number: int) -> None:
     await client.get(key)
 
 
+_lease_ids: dict[str, int] = {}
+
+
+async def _renew(client: AsyncioClient, key: str, _number: int) -> None:
+    if key not in _lease_ids:  # Only the first sample pays for the lease.
+        _lease_ids[key] = (await client.lease(900)).id
+    await client.renew(_lease_ids[key])
+
+
 async def _lock(client: AsyncioClient, key: str, _number: int) -> None:
     async with client.lock(f"{key}/lock", ttl_seconds=900):
         await asyncio.sleep(0)
@@ -68,6 +77,10 @@ _ROWS = {
     "get": _Row(_get, 20),
     "lock": _Row(_lock, 5),
     "lock-10": _Row(_contended_lock, 30, tasks_count=10, samples_count=3),
+    # These rows run on a second cluster, which has TLS on all ports, and a password.
+    "tls-put": _Row(_put, 20),
+    "tls-get": _Row(_get, 20),
+    "tls-renew": _Row(_renew, 20),
 }
 
 
@@ -135,6 +148,8 @@ async def _measure_all(address: str, nodes: Nodes) -> Counts:
             await asyncio.sleep(0.1)
     counts = {}
     for name in _ROWS:
+        if name.startswith("tls-") != address.startswith("https:"):
+            continue
         async with AsyncioClient(address) as client:
             counts[name] = await _measure(name, client, nodes)
     return counts

@@ -14,8 +14,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import hraft
+from benchmarks import logins
 from benchmarks.cost import counts
 from benchmarks.systems import ROOT
+from tests.support import certificates
 from tests.support.ports import free_ports
 
 #: Only a run that hangs takes this long, even on a busy machine.
@@ -29,8 +31,10 @@ def cost(words: list[str]) -> int:
     options = _parse(words)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     recorded = counts.read(counts.FILE) if sys.version_info[:2] == counts.PYTHON_VERSION else {}
-    with tempfile.TemporaryDirectory(prefix="hraft-cost-") as folder:
-        measured = _measure(Path(folder))
+    measured: counts.Counts = {}
+    for has_tls in (False, True):
+        with tempfile.TemporaryDirectory(prefix="hraft-cost-") as folder:
+            measured |= _measure(Path(folder), has_tls)
     print(*counts.table(measured, recorded), sep="\n")
     if options.update:
         counts.write(counts.FILE, measured)
@@ -62,7 +66,7 @@ def _parse(words: list[str]) -> argparse.Namespace:
     return options
 
 
-def _measure(folder: Path) -> counts.Counts:
+def _measure(folder: Path, has_tls: bool) -> counts.Counts:
     """Run three nodes and the client, and return the counts that the client prints. The first node is the leader."""
     # The addresses are also the node ids, which must have the same order in each run.
     addresses = [f"127.0.0.1:{port}" for port in sorted(free_ports(6))]
@@ -71,6 +75,12 @@ def _measure(folder: Path) -> counts.Counts:
     # The processes use the same hraft as this process, from a checkout or from an installed wheel.
     environment["PYTHONPATH"] = os.pathsep.join([str(Path(hraft.__file__).resolve().parent.parent), str(ROOT)])
     environment["PYTHONHASHSEED"] = "0"
+    endpoint, security_options, join_options = addresses[0], [], ["--join", addresses[0]]
+    if has_tls:
+        endpoint = f"https://{endpoint}"
+        security_options = logins.secure_options(folder)
+        join_options += logins.JOIN_OPTIONS
+        environment.update(HRAFT_CACERT=certificates.ca(), HRAFT_USER=logins.USER, HRAFT_PASSWORD=logins.PASSWORD)
     with ExitStack() as stack, log_path.open("ab") as log:
 
         def start(module: str, arguments: list[str], connections: list[socket.socket]) -> subprocess.Popen[bytes]:
@@ -97,9 +107,9 @@ def _measure(folder: Path) -> counts.Counts:
             to_nodes.append(to_node)
             options = ["--haddr", addresses[number], "--raddr", addresses[3 + number], "--election-timeout", "30000"]
             if number:
-                options += ["--join", addresses[0]]
-            start("node", [str(to_client.fileno()), *options, f"node{number}"], [to_client])
-        client = start("client", [addresses[0], *(str(to_node.fileno()) for to_node in to_nodes)], to_nodes)
+                options += join_options
+            start("node", [str(to_client.fileno()), *options, *security_options, f"node{number}"], [to_client])
+        client = start("client", [endpoint, *(str(to_node.fileno()) for to_node in to_nodes)], to_nodes)
         try:
             output, _ = client.communicate(timeout=_TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
