@@ -124,11 +124,12 @@ def main() -> None:
         help="compare, stalls: hraft, hraft-v3 (etcd's API), etcd, or commits; compare: also consul",
     )
     parser.add_argument(
-        "--loads", default="write,read,stale read,linearizable read", help="compare: for wrk; also grpc put and grpc range"
+        "--loads", help="compare: for wrk (default: write,read,stale read,linearizable read); also grpc put and grpc range"
     )
     parser.add_argument("--calls", default="put,get,increment,lock,watch,list", help="compare: for the Python clients")
     parser.add_argument("--clients", default="1,16,64,256", help="compare: how many connections wrk has")
     parser.add_argument("--rounds", type=int, default=5, help="compare, million, settings: how often each has its turn")
+    parser.add_argument("--tls", action="store_true", help="compare: TLS on all ports, and a login; only for the Python clients")
     parser.add_argument("--json", help="compare: write all figures to this file")
     parser.add_argument("--directory", help="where the data directories go: a real disk, not tmpfs")
     arguments = parser.parse_args()

@@ -1,6 +1,7 @@
 """One measurement of one Python client, in a process of its own: `python client_calls.py JOB`, where JOB is a `Job` in JSON.
 
 It prints a `Rate` in JSON. It imports nothing else of `benchmarks`, so that the hraft of any commit can be first on the path.
+If HRAFT_CACERT is set, the client uses TLS, and logs in with HRAFT_USER and HRAFT_PASSWORD.
 """
 
 from __future__ import annotations
@@ -57,7 +58,8 @@ class Hraft:
     client: Any
 
     async def connect(self, port: int) -> None:
-        self.client = getattr(import_module("hraft"), self.kind)(f"127.0.0.1:{port}")
+        scheme = "https" if "HRAFT_CACERT" in os.environ else "http"
+        self.client = getattr(import_module("hraft"), self.kind)(f"{scheme}://127.0.0.1:{port}")
 
     async def put(self, key: bytes) -> None:
         await self.client.put(key, VALUE)
@@ -116,7 +118,15 @@ class Blocking(Hraft):
 
 class Aetcd(Hraft):
     async def connect(self, port: int) -> None:
-        self.client = import_module("aetcd").Client("127.0.0.1", port, options=_GRPC_OPTIONS)
+        login = {}
+        if cacert := os.environ.get("HRAFT_CACERT"):
+            # aetcd has no option for TLS, so replace the function with which it opens its channel.
+            grpc = import_module("grpc")
+            with open(cacert, "rb") as file:
+                secure_channel = partial(grpc.aio.secure_channel, credentials=grpc.ssl_channel_credentials(file.read()))
+            vars(import_module("aetcd.rpc")).update(insecure_channel=secure_channel)
+            login = {"username": os.environ["HRAFT_USER"], "password": os.environ["HRAFT_PASSWORD"]}
+        self.client = import_module("aetcd").Client("127.0.0.1", port, **login, options=_GRPC_OPTIONS)
         await self.client.connect()
 
     async def increment(self, key: bytes) -> Any:

@@ -22,6 +22,7 @@ from benchmarks.load import Figure, h2load, wrk_script
 from benchmarks.systems import Consul, Etcd, Hraft, HraftV3, System, checkout_of
 from hraft.etcd.messages import PutRequest, RangeRequest
 from hraft.etcd.protobuf import encode
+from tests.support import certificates
 
 #: Number of different keys that are written.
 KEYS_COUNT = 10_000
@@ -101,6 +102,10 @@ class Row:
 
 def compare(arguments: argparse.Namespace) -> None:
     """Run the benchmark, and print and store the results."""
+    if arguments.loads is None:
+        arguments.loads = "" if arguments.tls else "write,read,stale read,linearizable read"
+    if arguments.tls and (arguments.loads or "consul" in arguments.systems.split(",")):
+        raise SystemExit("--tls compares only the Python clients of hraft and etcd: leave out --loads and consul")
     loads = [Load(what, int(clients)) for what in arguments.loads.split(",") if what for clients in arguments.clients.split(",")]
     calls = [call for call in arguments.calls.split(",") if call]
     if unknown := set(calls) - set(python_clients.COUNTS):
@@ -113,8 +118,10 @@ def compare(arguments: argparse.Namespace) -> None:
         systems = list(_systems(arguments, Path(folder)))
         try:
             for system in systems:
+                system.cacert = certificates.ca() if arguments.tls else None
                 system.start(arguments.nodes)
-                wrk_script(system.port, Load("write", 8).script(system), 8, WARM_UP_SECONDS)
+                if loads:
+                    wrk_script(system.port, Load("write", 8).script(system), 8, WARM_UP_SECONDS)
             for number in range(arguments.rounds):
                 for load in loads:
                     # The order of the systems changes from round to round.

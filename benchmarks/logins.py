@@ -6,12 +6,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+from benchmarks.fleet.messages import PASSWORD as PASSWORD
+from benchmarks.fleet.messages import USER as USER
 from tests.support import certificates
 
 HOST = "127.0.0.1"
-#: etcd needs a user with this name.
-USER = "root"
-PASSWORD = "only for this measurement"
 JOIN_OPTIONS = ("--join-auth", "login")
 
 

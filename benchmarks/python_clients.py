@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import http.client
 import json
 import os
 import statistics
@@ -12,7 +11,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 
-from benchmarks import client_calls
+from benchmarks import client_calls, logins
 from benchmarks.client_calls import LISTED_COUNT, LISTED_PREFIX, VALUE, Job, Rate
 from benchmarks.systems import ROOT, Consul, Etcd, Hraft, HraftV3, System
 
@@ -38,7 +37,8 @@ def _clients(system: System, call: str, count: int) -> Sequence[str]:
     if isinstance(system, Consul):
         return _CONSUL_CLIENTS.get(call, ()) if count == 1 else ()
     if isinstance(system, Etcd):
-        return ("aetcd", "etcd-client-py") if call in ("put", "get", "lock") else ("aetcd",)
+        # etcd-client-py has no option for TLS.
+        return ("aetcd", "etcd-client-py") if call in ("put", "get", "lock") and not system.cacert else ("aetcd",)
     if isinstance(system, HraftV3):
         return ("aetcd",)
     return _OWN_CLIENTS if system.name == "hraft" else _OWN_CLIENTS[:1]
@@ -65,6 +65,10 @@ def measure_round(systems: Sequence[System], calls: Sequence[str], number: int, 
 def _run(system: System, job: Job) -> Rate | None:
     """Run a job. Return None if it hangs, as the locks of etcd-client-py sometimes do on etcd."""
     environment = {**os.environ, "PYTHONPATH": str(system.checkout if isinstance(system, Hraft) else ROOT)}
+    if system.cacert:
+        environment.update(HRAFT_CACERT=system.cacert, HRAFT_USER=logins.USER, HRAFT_PASSWORD=logins.PASSWORD)
+    else:
+        environment.pop("HRAFT_CACERT", None)
     command = [sys.executable, client_calls.__file__, json.dumps(asdict(job))]
     may_hang = job.client == "etcd-client-py"
     seconds = 2 * job.seconds + (5 if may_hang else 120)
@@ -82,12 +86,16 @@ def _run(system: System, job: Job) -> Rate | None:
 
 def _fill(system: System) -> None:
     """Write the keys of the list, with a request that both systems have."""
-    connection = http.client.HTTPConnection("127.0.0.1", system.port, timeout=60)
+    system.log_in()
+    connection = system.connect(system.port, 60)
     value = base64.b64encode(VALUE).decode()
     for first in range(0, LISTED_COUNT, 100):
         keys = (base64.b64encode(LISTED_PREFIX + b"%06d" % number).decode() for number in range(first, first + 100))
         connection.request(
-            "POST", "/v3/kv/txn", json.dumps({"success": [{"request_put": {"key": key, "value": value}} for key in keys]})
+            "POST",
+            "/v3/kv/txn",
+            json.dumps({"success": [{"request_put": {"key": key, "value": value}} for key in keys]}),
+            system.headers,
         )
         response = connection.getresponse()
         if response.read() and response.status != 200:

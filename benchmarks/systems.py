@@ -10,6 +10,7 @@ import http.client
 import json
 import os
 import shutil
+import ssl
 import subprocess
 import sys
 import time
@@ -18,7 +19,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from benchmarks import logins
 from benchmarks.processes import cpu_seconds, resident_mib
+from tests.support import certificates
 from tests.support.ports import free_ports
 
 #: Time for a busy machine to start three nodes.
@@ -33,6 +36,10 @@ class System(ABC):
         self.name = name
         self.folder = folder
         self.port = 0
+        #: If this is set before the start, all ports have TLS, and clients need the password of `benchmarks.logins`.
+        self.cacert: str | None = None
+        #: The headers with which a request logs in.
+        self.headers: dict[str, str] = {}
         self.processes: list[subprocess.Popen[bytes]] = []
 
     @abstractmethod
@@ -66,6 +73,26 @@ class System(ABC):
         """Return the memory of the node with the highest usage."""
         return max(resident_mib(process.pid) for process in self.processes)
 
+    def connect(self, port: int, timeout_seconds: float) -> http.client.HTTPConnection:
+        """Return a connection to a node."""
+        if self.cacert is None:
+            return http.client.HTTPConnection(logins.HOST, port, timeout=timeout_seconds)
+        context = ssl.create_default_context(cafile=self.cacert)
+        return http.client.HTTPSConnection(logins.HOST, port, timeout=timeout_seconds, context=context)
+
+    def log_in(self) -> None:
+        """Set `headers`, if the system needs a login."""
+        if self.cacert:
+            self.headers = {"Authorization": "Basic " + _base64(f"{logins.USER}:{logins.PASSWORD}")}
+
+    def _get(self, port: int, path: str, body: bytes | None = None) -> bytes:
+        connection = self.connect(port, 5)
+        try:
+            connection.request("GET" if body is None else "POST", path, body, self.headers)
+            return connection.getresponse().read()
+        finally:
+            connection.close()
+
     def _run(self, name: str, command: list[str], environment: dict[str, str]) -> None:
         with (self.folder / f"{name}.log").open("ab") as log:
             self.processes.append(
@@ -96,10 +123,16 @@ class Hraft(System):
         ports = free_ports(2 * nodes_count)
         self.port = ports[0]
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, (self.checkout, ROOT)))}
+        host, options = logins.HOST, []
+        join_options = ["--join", f"{host}:{self.port}"]
+        if self.cacert:
+            options = logins.secure_options(self.folder)
+            join_options += logins.JOIN_OPTIONS
+        self.log_in()
         for number in range(nodes_count):
-            join = ["--join", f"localhost:{self.port}"] if number else []
-            command = [sys.executable, "-m", *self.twist, f"--reactor={self._reactor}", "hraft"]
-            command += ["--haddr", f"localhost:{ports[2 * number]}", "--raddr", f"localhost:{ports[2 * number + 1]}", *join]
+            join = join_options if number else []
+            command = [sys.executable, "-m", *self.twist, f"--reactor={self._reactor}", "hraft", *options]
+            command += ["--haddr", f"{host}:{ports[2 * number]}", "--raddr", f"{host}:{ports[2 * number + 1]}", *join]
             self._run(f"node{number}", [*command, str(self.folder / f"node{number}")], environment)
             self._wait(partial(self._has_voters, number + 1), f"{number + 1} voters")
         status = self._status()
@@ -111,7 +144,7 @@ class Hraft(System):
 
     def _status(self) -> dict[str, Any]:
         try:
-            answer: dict[str, Any] = json.loads(_get(self.port, "/status"))
+            answer: dict[str, Any] = json.loads(self._get(self.port, "/status"))
             return answer
         except (OSError, http.client.HTTPException, ValueError):
             return {}
@@ -151,18 +184,37 @@ class Etcd(EtcdRequests):
         if program is None:
             raise SystemExit("etcd is not installed; on Debian: apt-get install etcd-server")
         ports = free_ports(2 * nodes_count)
-        peers = ",".join(f"n{number}=http://127.0.0.1:{ports[2 * number + 1]}" for number in range(nodes_count))
+        scheme, options = "http", []
+        if self.cacert:
+            scheme, made = "https", certificates.node(logins.HOST)
+            options += ["--cert-file", made.certificate, "--key-file", made.key, "--peer-trusted-ca-file", self.cacert]
+            options += ["--peer-cert-file", made.certificate, "--peer-key-file", made.key]
+        peers = ",".join(f"n{number}={scheme}://127.0.0.1:{ports[2 * number + 1]}" for number in range(nodes_count))
         for number in range(nodes_count):
-            client, peer = (f"http://127.0.0.1:{ports[2 * number + each]}" for each in (0, 1))
+            client, peer = (f"{scheme}://127.0.0.1:{ports[2 * number + each]}" for each in (0, 1))
             command = [program, "--name", f"n{number}", "--data-dir", str(self.folder / f"n{number}"), "--initial-cluster", peers]
-            command += ["--listen-client-urls", client, "--advertise-client-urls", client]
+            command += ["--listen-client-urls", client, "--advertise-client-urls", client, *options]
             command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--log-level", "error"]
             self._run(f"n{number}", command, {**os.environ, "ETCD_UNSUPPORTED_ARCH": "arm64"})
         self._wait(lambda: any(self._leads(ports[2 * number]) for number in range(nodes_count)), "a leader")
+        if self.cacert:
+            self._call_auth("user/add", name=logins.USER, password=logins.PASSWORD)
+            self._call_auth("user/grant", user=logins.USER, role="root")
+            self._call_auth("enable")
+            self.log_in()
+
+    def log_in(self) -> None:
+        """Get a new token, which expires after five idle minutes."""
+        if self.cacert:
+            self.headers = {}
+            self.headers = {"Authorization": self._call_auth("authenticate", name=logins.USER, password=logins.PASSWORD)["token"]}
+
+    def _call_auth(self, name: str, **fields: str) -> Any:
+        return json.loads(self._get(self.port, f"/v3/auth/{name}", json.dumps(fields).encode()))
 
     def _leads(self, port: int) -> bool:
         try:
-            status = json.loads(_get(port, "/v3/maintenance/status", b"{}"))
+            status = json.loads(self._get(port, "/v3/maintenance/status", b"{}"))
         except (OSError, http.client.HTTPException, ValueError):
             return False
         if status.get("leader") and status["leader"] == status.get("header", {}).get("member_id"):
@@ -195,9 +247,9 @@ class Consul(System):
     def _is_ready(self, ports: list[int], nodes_count: int) -> bool:
         """A session needs the health check of its node, which appears a moment after the election."""
         try:
-            leader = json.loads(_get(ports[0], "/v1/status/leader"))
+            leader = json.loads(self._get(ports[0], "/v1/status/leader"))
             self.port = ports[ports.index(int(leader.rpartition(":")[2])) - 1]
-            return len(json.loads(_get(self.port, "/v1/health/state/passing"))) == nodes_count
+            return len(json.loads(self._get(self.port, "/v1/health/state/passing"))) == nodes_count
         except (OSError, http.client.HTTPException, ValueError):
             return False
 
@@ -220,12 +272,3 @@ def checkout_of(commit: str, folder: Path) -> Path:
 
 def _base64(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
-
-
-def _get(port: int, path: str, body: bytes | None = None) -> bytes:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=5)
-    try:
-        connection.request("GET" if body is None else "POST", path, body)
-        return connection.getresponse().read()
-    finally:
-        connection.close()

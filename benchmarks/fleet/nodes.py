@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.fleet.messages import PASSWORD, USER
+from benchmarks.logins import JOIN_OPTIONS, secure_options
 from benchmarks.systems import ROOT
 from tests.support import certificates
 from tests.support.ports import free_ports
@@ -79,10 +80,9 @@ class Nodes:
         first, options = self.voters[0], []
         join = ["--join", first.address]
         if self.cacert:
-            made = certificates.node(_HOST)
-            self._add_user()
-            options = ["--cert", made.certificate, "--key", made.key, "--cacert", self.cacert, "--auth", "file:users"]
-            join += ["--join-auth", "login"]
+            options = secure_options(self._folder)
+            self._headers = {"Authorization": "Basic " + _base64(f"{USER}:{PASSWORD}")}
+            join += JOIN_OPTIONS
         for node in self.voters + self.replicas:
             node.command = [sys.executable, "-m", "twisted", "hraft", "--haddr", node.address, "--raddr", node.peer_address]
             node.command += [*options, *([] if node is first else join), *(["--learner"] if node in self.replicas else [])]
@@ -93,14 +93,6 @@ class Nodes:
     def _has_all_voters(self) -> bool:
         members = self._ask(self.voters[0], "cluster/member/list")["members"]
         return sum(not member.get("isLearner") for member in members) == _VOTERS_COUNT
-
-    def _add_user(self) -> None:
-        command = [sys.executable, "-m", "hraft", "users", "add", "./users", USER, "--role", "admin"]
-        typed = f"{PASSWORD}\n".encode()
-        subprocess.run(command, input=typed, cwd=self._folder, env=self._environment, check=True, capture_output=True, timeout=60)
-        (self._folder / "login").touch(0o600)
-        (self._folder / "login").write_text(f"{USER}:{PASSWORD}\n")
-        self._headers = {"Authorization": "Basic " + _base64(f"{USER}:{PASSWORD}")}
 
     def start_etcd(self) -> None:
         """Start etcd. It checks no password."""
