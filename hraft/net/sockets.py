@@ -239,19 +239,22 @@ _CONNECTIONS = (tcp.Server, tcp.Connection)
 def send(transport: Any, data: bytes) -> None:
     """Send data to the socket immediately, unless the transport still has buffered data or is closing.
 
-    Whatever cannot be sent now is passed to `transport.write`, and is sent later. For a transport that is not a plain TCP or UNIX
-    connection, for example with TLS, that is all of the data.
+    Whatever cannot be sent now is passed to `transport.write`, and is sent later. For a transport that is neither a TCP or UNIX
+    connection nor a `SecuredConnection`, that is all of the data.
     """
-    if (
-        isinstance(transport, _CONNECTIONS)
-        and transport.connected
-        and not (transport.disconnecting or transport.TLS or transport.dataBuffer or transport._tempDataBuffer)
-    ):
-        try:
+    if not isinstance(transport, _CONNECTIONS):
+        if data:
+            getattr(transport, "write_now", transport.write)(data)
+        return
+    try:
+        if transport.connected and not (
+            transport.disconnecting or transport.TLS or transport.dataBuffer or transport._tempDataBuffer
+        ):
             data = data[transport.getHandle().send(data) :]
-        except OSError:
-            # The send buffer is full, or the connection is lost, which the reactor will notice.
-            pass
+    except AttributeError:  # This release of Twisted lacks a private name, so earlier data may be waiting.
+        pass
+    except OSError:  # The send buffer is full, or the connection is lost, which the reactor will notice.
+        pass
     if data:
         transport.write(data)
 
@@ -262,11 +265,8 @@ def close_now(transport: Any, clock: IReactorTime) -> None:
     A plain TCP or UNIX connection is closed without a reset, unless it has buffered data or is already closing. Any other
     connection is aborted, which resets it, so the other end may lose data that was already sent.
     """
-    if (
-        isinstance(transport, _CONNECTIONS)
-        and transport.connected
-        and not (transport.disconnecting or transport.TLS or transport.dataBuffer or transport._tempDataBuffer)
-    ):
+    obstacles = (getattr(transport, name, True) for name in ("disconnecting", "TLS", "dataBuffer", "_tempDataBuffer"))
+    if isinstance(transport, _CONNECTIONS) and transport.connected and not any(obstacles):
         transport.stopReading()
         clock.callLater(0, transport.connectionLost, connectionDone)
     else:

@@ -9,7 +9,8 @@
 - A server's handshakes may use only a part of each event loop iteration, so that they do not delay heartbeats between nodes. When
   200 clients connect at once, a request on another connection takes up to 0.1 s, compared with 0.7 s with Twisted's class alone.
 
-The price is about 6 % more CPU time for each request on an open connection.
+`SecuredConnection` also sends its records at once. With Twisted's class alone, each message waits for a timer, and then for the
+next event loop iteration.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from zope.interface.declarations import Provides
 
 from hraft.errors import HandshakeFailed
 from hraft.net.certificates import is_ip
+from hraft.net.sockets import send
 from hraft.net.tls import explain_error
 from hraft.time_budget import TLS_TURN_SECONDS, TimeBudget
 
@@ -50,6 +52,8 @@ TLS_QUEUE_SECONDS = TLS_HANDSHAKE_TIMEOUT_SECONDS * 0.7
 
 #: The first byte of every TLS connection: the type of a handshake record.
 _HANDSHAKE = b"\x16"
+#: How much of OpenSSL's output is taken at a time. Twisted takes the output after each record, which has at most half this size.
+_RECORDS_BYTES = 2**15
 
 
 @cache
@@ -165,6 +169,35 @@ class SecuredConnection(BufferingTLSTransport):
     def setTcpKeepAlive(self, enabled: bool) -> None:
         getattr(self.transport, "setTcpKeepAlive", _ignore)(enabled)
 
+    # --- writing ---------------------------------------------------------------------------------
+
+    def write_now(self, data: bytes) -> None:
+        """Encrypt and send `data` at once, after any data that `write` has gathered for the next event loop iteration."""
+        if not self.connected:
+            return
+        try:
+            flush = self._aggregator.flush
+        except AttributeError:  # This release of Twisted lacks the private name.
+            self.write(data)
+            return
+        flush()
+        super().write(data)  # type: ignore[no-untyped-call]
+
+    def _flushSendBIO(self) -> None:
+        """Pass OpenSSL's output to the socket. In two cases, it goes into the transport's buffer, which an abort discards.
+
+        - Between the end of the handshake and `_settle`, the output can contain data for a server that `_settle` will reject.
+        - The close alert of an aborted connection would make incomplete data look complete.
+        """
+        try:
+            records = self.getHandle().bio_read(_RECORDS_BYTES)  # type: ignore[no-untyped-call]
+        except SSL.WantReadError:
+            return
+        if self.disconnecting or (self._is_handshake_done and not self._is_settled):
+            self.transport.write(records)
+        else:
+            send(self.transport, records)
+
     # --- reading ---------------------------------------------------------------------------------
 
     def pauseProducing(self) -> None:
@@ -203,8 +236,8 @@ class SecuredConnection(BufferingTLSTransport):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._stop_timer()
         self.factory.forget(self)
-        if not self._is_settled and not self.objection and self._reason is not None:
-            self.objection = explain_error(self._reason.value)
+        if not self._is_settled and not self.objection and (tls_failure := getattr(self, "_reason", None)) is not None:
+            self.objection = explain_error(tls_failure.value)
         super().connectionLost(reason)
         # Drop what Twisted keeps after the connection is lost: the unsent data, and the producer. The producer can be the
         # wrapped protocol, which refers back to this object and so forms a reference cycle.

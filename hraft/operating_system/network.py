@@ -28,8 +28,9 @@ _WINDOWS_ERRORS = {
     "No route to host": (10065, 1232),
 }
 _FIRST_OF_WINSOCK = 10000
-#: The state of an open connection, in the first byte of Linux's TCP_INFO.
-_ESTABLISHED = 1
+#: The states after the other end has reset or closed a connection, in the first byte of Linux's TCP_INFO: CLOSE and CLOSE_WAIT.
+#: An open connection need not be ESTABLISHED. TCP Fast Open has another state, and old versions of gVisor report 0.
+_CLOSED_STATES = (7, 8)
 
 
 def socket_error_text(error: OSError | int) -> str:
@@ -64,7 +65,7 @@ def is_connected(connection: socket.socket) -> bool:
     """
     if sys.platform == "linux":
         with suppress(OSError):
-            return connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == _ESTABLISHED
+            return connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] not in _CLOSED_STATES
     return True
 
 

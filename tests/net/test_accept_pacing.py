@@ -192,3 +192,10 @@ def test_an_overload_is_counted_and_logged_once_a_minute(server):
             server.turn(3)
             counts.append((server.pacing.delayed_count, len(events)))
     assert [(0, 0), (3, 1), (6, 2)] == counts
+
+
+@pytest.mark.parametrize("state", [0, 3], ids=["gVisor", "TCP Fast Open"])
+def test_a_connection_in_an_unusual_state_is_started(server, monkeypatch, state):
+    server.connect(1)
+    monkeypatch.setattr(socket.socket, "getsockopt", lambda *_: bytes([state]))
+    assert [0] == server.turn()

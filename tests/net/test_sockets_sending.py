@@ -75,6 +75,11 @@ class SendTests(TestCase):
             setattr(connection, place, waiting)
             self.assert_after_send([], [b"answer"], connection)
 
+    def test_a_private_name_of_twisted_is_missing(self) -> None:
+        connection = _Connection()
+        del connection._tempDataBuffer
+        self.assert_after_send([], [b"answer"], connection)
+
     def test_a_lost_connection(self) -> None:
         """The reactor finds that out by itself, and tells the protocol."""
         connection = _Connection()

@@ -137,6 +137,7 @@ def connect_with_aiohttp():
 #: Makes the library call a method that hraft overrides.
 CALLERS = {
     "_get_ssl_context": connect_with_aiohttp,
+    "_flushSendBIO": partial(tls_connection, None),
     "_tlsShutdownFinished": fail_a_tls_handshake,
     "_receive_headers_frame": receive_a_request_and_goaway,
     "_receive_goaway_frame": receive_a_request_and_goaway,
