@@ -188,6 +188,9 @@ def grant_role(service: EtcdService, message: GrantRoleRequest, request: Request
 
     def change(user: User) -> User:
         if _shown_role(user) is None:
+            if message.role.endswith(f":{message.user}"):
+                advice = "granting the plain role would open all keys, so set the user's prefixes with `hraft users change`"
+                raise EtcdError(PRECONDITION, f"etcdserver: role name not found; {advice}")
             return replace(user, role=_role(message.role), rules=None)
         if user.is_at_least(role):
             return user

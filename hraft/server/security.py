@@ -171,6 +171,32 @@ def users_in(node: NodeService) -> Mapping[str, User]:
     return store.users if isinstance(store, KeyValueStore) else _NO_USERS
 
 
+def _log_changed_users(before: Mapping[str, User], after: Mapping[str, User]) -> None:
+    for name in sorted(before.keys() - after.keys()):
+        _log.info("removed the user {user!r}", user=name)
+    for name, user in after.items():
+        old = before.get(name)
+        if old is None or old.index != user.index:
+            password = "none" if user.password is None else "new"
+            if old is not None and user.password is not None and old.password == user.password:
+                password = "unchanged"
+            _log.info(
+                "{action} the user {user!r} (role: {user_role}; keys: {keys}; password: {password}; tokens: {tokens_count})",
+                action="added" if old is None else "changed",
+                user=name,
+                user_role=user.role,
+                keys=_described_keys(user),
+                password=password,
+                tokens_count=len(user.tokens),
+            )
+
+
+def _described_keys(user: User) -> str:
+    if user.rules is None:
+        return "all"
+    return ", ".join(f"{rule.access} {rule.prefix.decode('utf-8', 'replace')!r}" for rule in user.rules) or "none"
+
+
 class ClusterUsers:
     """Keeps a node's `Logins` up to date with the users in the replicated store.
 
@@ -197,6 +223,8 @@ class ClusterUsers:
         """Pass the store's users to `Logins` if they have changed. The node calls this after it has applied log entries."""
         users = users_in(self._node)
         if users is not self._users:
+            if self._node.has_caught_up:  # A starting node replays old changes.
+                _log_changed_users(self._users, users)
             self._users = users
             self._logins.replace_cluster_users(users)
 

@@ -82,6 +82,7 @@ class Reported:
         self.store, self.observers, self.age_seconds = KeyValueStore(), list[Observer](), 0.1
         self.reads: list[Deferred[Any]] = []
         node: Any = SimpleNamespace(
+            has_caught_up=True,
             node_id="n1",
             alarms=self.alarms,
             status=lambda: SimpleNamespace(configuration=configuration),

@@ -170,6 +170,7 @@ def add(session: Session, file: str | None, name: str, role: Role, written: Any,
     if file is None:
         document = {"user": name, "role": role, "keys": _documents(rules)}
         _change_cluster(session, name, "added", "POST", "/v1/users", document, has_password=not no_password)
+        _print_access(User(name, role, rules=rules))
         return
     kept = None if no_password else hash_password(_new_password(name, session.password_file))
 
@@ -183,6 +184,7 @@ def add(session: Session, file: str | None, name: str, role: Role, written: Any,
     is_new = not os.path.exists(file)
     edit_users(file, change)
     session.printing.line(f"{file}: added {name}")
+    _print_access(User(name, role, rules=rules))
     if is_new:
         print_error(f"hraft: created the user file {file}")
 
@@ -207,15 +209,18 @@ def change(session: Session, file: str | None, name: str, role: Role, written: A
         raise BadUserFile("--all-keys cannot be combined with --read or --write: omit one of them")
     keeps_keys = rules is None and not all_keys and role != "admin"
     if file is None:
-        before = _cluster_user(session, name) if keeps_keys else {}
+        before = _cluster_user(session, name) if keeps_keys else None
         document = {"role": role} if keeps_keys else {"role": role, "keys": _documents(rules)}
         _change_cluster(session, name, "changed", "PATCH", _path(name), document)
-        is_still_limited = before.get("keys") is not None
     else:
+        before = _find(file, name) if keeps_keys else None
         _change(file, name, lambda user: with_role(user, role) if keeps_keys else replace(user, role=role, rules=rules))
         session.printing.line(f"{file}: changed {name}")
-        is_still_limited = keeps_keys and read_users(file)[name].rules is not None
-    if is_still_limited:
+    if before is None:
+        _print_access(User(name, role, rules=rules))
+        return
+    _print_access(with_role(before, role), was_admin=before.role == "admin")
+    if before.rules is not None:
         print_error(f"hraft: {name} is still limited to the same keys; change them with --read, --write or --all-keys")
 
 
@@ -305,8 +310,14 @@ def _id_of_token_in(path: str) -> str:
 
 def _create_token(session: Session, file: str | None, name: str) -> None:
     if file is None:
-        session.printing.line(session.run(lambda _: _send(session, "POST", f"{_path(name)}/tokens"))["token"])
-        return
+        made = session.run(lambda _: _send(session, "POST", f"{_path(name)}/tokens"))["token"]
+    else:
+        made = _create_token_in_file(file, name)
+    session.printing.line(made)
+    print_error(f"hraft: the new token of {name} has the id {id_of_token(hash_token(made))}", is_red=False)
+
+
+def _create_token_in_file(file: str, name: str) -> str:
     made = new_token()
 
     def change(user: User) -> User:
@@ -315,7 +326,7 @@ def _create_token(session: Session, file: str | None, name: str) -> None:
         return replace(user, tokens=(*user.tokens, hash_token(made)))
 
     _change(file, name, change)
-    session.printing.line(made)
+    return made
 
 
 def _list_tokens(session: Session, file: str | None, name: str) -> None:
@@ -424,10 +435,10 @@ async def _send(session: Session, method: str, path: str, document: object = Non
         raise KeyNotFound(error.detail, error.code, error.status, error.members) from error
 
 
-def _cluster_user(session: Session, name: str) -> dict[str, Any]:
-    """Return the /v1/users entry of a user who is stored in the cluster (not in a user file), or {} if there is none."""
+def _cluster_user(session: Session, name: str) -> User | None:
+    """Return the role and the rules of a user who is stored in the cluster (not in a user file), or None if there is none."""
     listed = session.run(lambda _: _send(session, "GET", "/v1/users"))["users"]
-    return next((user for user in listed if user["user"] == name and not user["is_in_file"]), {})
+    return next((_user_of(user) for user in listed if user["user"] == name and not user["is_in_file"]), None)
 
 
 def _change_cluster(
@@ -528,6 +539,24 @@ def _new_password(name: str, password_file: str | None) -> bytes:
 # --- output -----------------------------------------------------------------------------------------
 
 
+def _print_access(user: User, was_admin: bool = False) -> None:
+    """Print a user's access to stderr, in the words of `hraft users list`. Warn if the access may not be what was meant."""
+    name, role, keys, *_ = _row(_document(user))
+    access = f"{name} has the role {role}; keys: {keys}"
+    prefixes = [shown(rule.prefix) for rule in user.rules or ()]
+    if was_admin:
+        print_error(f"hraft: warning: {access}. A former admin keeps access to all keys; limit it with --read or --write")
+    elif "" in prefixes:
+        print_error(f"hraft: warning: {access}. An empty prefix gives access to all keys")
+    else:
+        print_error(f"hraft: {access}", is_red=False)
+    for prefix in dict.fromkeys(prefixes):
+        if "*" in prefix:
+            print_error(f"hraft: warning: * is not a wildcard, so {prefix!r} matches only keys that contain it; omit the *")
+        elif prefix[-1:].isalnum():
+            print_error(f"hraft: warning: the prefix {prefix!r} also matches keys such as '{prefix}2/a'; did you mean {prefix}/?")
+
+
 def _document(user: User) -> dict[str, Any]:
     keys = None if user.rules is None else [f"{rule.access} {shown(rule.prefix)}*" for rule in user.rules]
     return {"user": user.name, "role": user.role, "keys": keys, "password": user.password is not None, "tokens": len(user.tokens)}
@@ -535,10 +564,14 @@ def _document(user: User) -> dict[str, Any]:
 
 def _listed(found: dict[str, Any]) -> dict[str, Any]:
     """Convert an entry of a /v1/users response to the fields that `hraft users list` prints."""
-    rules = None if found["keys"] is None else tuple(Rule(_prefix_of(each), each["access"]) for each in found["keys"])
-    document = _document(User(found["user"], found["role"], rules=rules))
+    document = _document(_user_of(found))
     numbers = {"password": found["has_password"], "tokens": found["tokens_count"]}
     return {**document, **numbers, "from": "file" if found["is_in_file"] else "cluster"}
+
+
+def _user_of(found: dict[str, Any]) -> User:
+    rules = None if found["keys"] is None else tuple(Rule(_prefix_of(each), each["access"]) for each in found["keys"])
+    return User(found["user"], found["role"], rules=rules)
 
 
 def _prefix_of(rule: dict[str, str]) -> bytes:

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import io
 import os
+import re
 from contextlib import redirect_stderr
 from pathlib import Path
 from typing import Any
 
 import pytest
 from click.testing import CliRunner
+from twisted.logger import capturedLogs, formatEvent
 
 from hraft.auth.users import hash_token, is_password, new_token, read_users
 from hraft.cli import main
@@ -29,10 +31,10 @@ from tests.support.users_doubles import EVERYBODY, SharedUsers, basic
 
 
 def run(*words: str, stdin: str = "", code: int = 0) -> str:
-    """Run `hraft users`, check its exit code, and return its stdout and stderr."""
+    """Run `hraft users`, check its exit code, and return its stdout and stderr, without the lines about access and ids."""
     result = CliRunner().invoke(main, ["users", *words], input=stdin, prog_name="hraft")
     assert code == result.exit_code, result.output
-    return result.output
+    return re.sub(r"hraft: .* has the (role|id) .*\n", "", result.output)
 
 
 @pytest.fixture
@@ -371,3 +373,40 @@ def test_passwords_that_are_hard_to_type(file: str, password: str, reason: str, 
     assert reason in run("add", file, "ada", "--role", "read", "--password-file", str(path))
     kept = read_users(file)["ada"].password
     assert kept is not None and is_password(password.encode("utf-8", "surrogateescape"), kept)
+
+
+@pytest.mark.parametrize("is_in_file", [False, True])
+def test_the_resulting_access_is_printed_with_a_warning_if_it_may_be_a_slip(file, is_in_file):
+    client = SiteClient(SharedUsers())
+    for line, access, warning in (
+        ("add ann --role write --write web/ --no-password", "write; keys: write web/*", None),
+        ("change ann --role read", "read; keys: read web/*", None),
+        ("change ann --role write", "write; keys: read web/*", None),
+        ("change ann --role admin", "admin; keys: all", None),
+        ("change ann --role write", "write; keys: all", "former admin"),
+        ("change ann --role admin", "admin; keys: all", None),
+        ("change ann --role write --all-keys", "write; keys: all", None),
+        ("change ann --role read --read=", "read; keys: read *", "all keys"),
+        ("change ann --role write --write web", "write; keys: write web*", "did you mean web/?"),
+        ("change ann --role write --write web/*", "write; keys: write web/**", "not a wildcard"),
+    ):
+        verb, *words = line.split()
+        result, printed = ask(client, "users", verb, *([file] if is_in_file else []), *words)
+        assert (0, True) == (result.exit_code, printed.endswith("ed ann\n"))
+        assert f"ann has the role {access}" in result.stderr
+        assert bool(warning) == ("warning" in result.stderr)
+        assert (warning or "") in result.stderr
+
+
+def test_the_id_of_a_new_token_is_printed_and_nodes_log_each_change_without_secrets():
+    client = SiteClient(SharedUsers())
+    with capturedLogs() as events:
+        ask(client, "users", "add", "ann", "--role", "write", "--write", "web/\n", stdin=b"sesame street\n")
+        created, _ = ask(client, "users", "token", "ann")
+        assert created.stderr.endswith("has the id " + ask(client, "users", "token", "ann", "--list")[1])
+        ask(client, "users", "remove", "ann")
+    assert {
+        "added the user 'ann' (role: write; keys: write 'web/\\n'; password: new; tokens: 0)",
+        "changed the user 'ann' (role: write; keys: write 'web/\\n'; password: unchanged; tokens: 1)",
+        "removed the user 'ann'",
+    } == set(map(formatEvent, events))
