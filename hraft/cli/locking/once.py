@@ -8,6 +8,7 @@ from functools import partial
 import click
 
 from hraft.cli.duration_options import Seconds
+from hraft.cli.locking.lock_holders import show_job
 from hraft.cli.locking.locks import CommandRunner, LockingCommand, ttl_option
 from hraft.cli.printing import print_error
 from hraft.cli.reactor import run_in_reactor
@@ -21,13 +22,19 @@ from hraft.client.recipes.once import Job, present_period
 
 @click.command(cls=LockingCommand)
 @click.argument("job")
-@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @click.option("--every", metavar="INTERVAL", help="Length of each period, such as 15m, 1h, 1d or 1w. Periods are based on UTC.")
 @click.option(
     "--period", metavar="TEXT", help="Name of the current period, such as 2027-03 or release-42. Use either this or --every."
 )
 @ttl_option
 @click.option("--wait", "wait_seconds", type=Seconds(min=0), help="Seconds to wait while another machine runs the job.")
+@click.option(
+    "--show",
+    "is_shown",
+    is_flag=True,
+    help="Print the last completed period, and who runs JOB now. Exit code 1 if neither exists.",
+)
 @pass_session
 def once(
     session: Session,
@@ -37,6 +44,7 @@ def once(
     period: str | None,
     ttl: int,
     wait_seconds: float | None,
+    is_shown: bool,
 ) -> None:
     """Run COMMAND unless JOB is done for this period or a later one (hraft once JOB --every 1d -- COMMAND ...).
 
@@ -55,10 +63,17 @@ def once(
     Marking a period as done can fail, for example if the store is full. `hraft once` then reports that the job has run, keeps the
     lock, and retries. If it loses the lock before it succeeds, it exits with code 6, and another machine may run the job again.
     """
-    if (every is None) == (period is None):
-        raise click.UsageError("pass either --every, such as --every 1d, or --period")
     if not job:
         raise click.UsageError("the name of the JOB must not be empty")
+    if is_shown:
+        if command or every is not None or period is not None:
+            raise click.UsageError("--show takes a JOB and nothing else")
+        show_job(session, job)
+        return
+    if not command:
+        raise click.UsageError("pass the COMMAND after --, or --show to see whether the job has run")
+    if (every is None) == (period is None):
+        raise click.UsageError("pass either --every, such as --every 1d, or --period")
     try:
         wanted = check_period(period or "") if every is None else present_period(every)
     except ValueError as error:

@@ -7,11 +7,16 @@ from types import SimpleNamespace
 from typing import Any
 
 import msgspec
+import pytest
 
+from hraft.client.client import Client
 from hraft.client.errors import Refused
 from hraft.client.transactions import Delete, Fence
+from hraft.kv.users import Rule
 from hraft.lock_keys import LockHolder
 from tests.cli.cli_doubles import run
+from tests.cli.store.import_doubles import Node
+from tests.support.users_doubles import USERS
 
 ADA = LockHolder("web1", "ada", "backup.sh", 4711, 0.0, "")
 HELD = "ada on web1: backup.sh (process 4711)"
@@ -75,3 +80,48 @@ def test_a_node_of_hraft_0_1() -> None:
         raise Refused("no such path", "not_found", 404)
 
     assert "upgrade" in run(SimpleNamespace(ask=ask), "lock", "--show")[0].stderr
+
+
+class LockNode(Node):
+    ask = Client.ask
+
+
+@pytest.fixture
+def node(monkeypatch):
+    """A client of a user with overlapping prefixes. The job web/billing runs, and another team holds a lock."""
+    rules = (Rule(b"web/", "write"), Rule(b"web/billing/", "read"), Rule(b"shared/", "read"))
+    monkeypatch.setitem(USERS, "web", msgspec.structs.replace(USERS["web"], rules=rules))
+    node = LockNode("web")
+    for name in ("web/billing/once", "shared/x", "other/x"):
+        node.change("PUT", f"/v1/kv/{name}/lock-{12:016x}?lease=12", msgspec.json.encode(ADA))
+    return node
+
+
+def test_a_limited_user_lists_each_of_its_locks_once(node):
+    assert ["shared/x", "web/billing/once"] == [line.split()[0] for line in run(node, "lock", "--show")[1].splitlines()]
+    assert 7 == run(node, "lock", "--show", "other/x")[0].exit_code
+
+
+@pytest.mark.parametrize(
+    ("line", "output"), [("--show web/billing", "free\n"), ("--show web/", "free\n"), ("--break web/billing --yes", "")]
+)
+def test_a_free_lock_points_to_the_running_job_and_leaves_it_alone(node, line, output):
+    revision = node.revision
+    result, printed = run(node, "lock", *line.split())
+    assert (1, output, revision) == (result.exit_code, printed, node.revision)
+    assert "hraft once --show web/billing" in result.stderr
+
+
+def test_a_job_shows_its_last_period_and_who_runs_it(node):
+    node.set({"web/mail/once": "2027-03"})
+    for job, code, output in (
+        ("web/billing", 0, f"no period is done\nrunning: {HELD}\n"),
+        ("web/mail", 0, "last completed period: 2027-03\nnot running\n"),
+        ("web/bill", 1, "no period is done\nnot running\n"),
+    ):
+        result, printed = run(node, "once", "--show", job)
+        assert (code, output) == (result.exit_code, printed)
+    assert {"job": "web/mail", "period": "2027-03", "running": None} == json.loads(
+        run(node, "once", "web/mail", "--show", is_json=True)[1]
+    )
+    assert 2 == run(node, "once", "--show", "web/mail", "--every", "1d")[0].exit_code
