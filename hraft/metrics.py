@@ -59,6 +59,7 @@ class DiskCounters:
         self.written_bytes = 0
         #: Failed writes and syncs, including those that failed because the disk was full.
         self.errors_count = 0
+        self._longest_sync_seconds = -1.0
         self._lock = Lock()
 
     def wrote(self, size_bytes: int) -> None:
@@ -69,6 +70,14 @@ class DiskCounters:
         seconds = self.seconds() - since_seconds
         with self._lock:
             self.syncs.observe(seconds)
+            if seconds > self._longest_sync_seconds:
+                self._longest_sync_seconds = seconds
+
+    def take_longest_sync_seconds(self) -> float | None:
+        """Return the longest duration of a sync since the last call, or None if no sync has finished."""
+        with self._lock:
+            seconds, self._longest_sync_seconds = self._longest_sync_seconds, -1.0
+        return None if seconds < 0 else seconds
 
     def failed(self) -> None:
         with self._lock:

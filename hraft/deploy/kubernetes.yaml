@@ -96,6 +96,7 @@ spec:
             - --join=$(HRAFT_ENDPOINTS)
             - --join-auth=$(HRAFT_TOKEN_FILE)
             - --auth=file:/etc/hraft/users/users
+            - --require-auth
             - --cert=/etc/hraft/tls/tls.crt
             - --key=/etc/hraft/tls/tls.key
             - --cacert=$(HRAFT_CACERT)

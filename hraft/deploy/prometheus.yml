@@ -18,5 +18,5 @@ scrape_configs:
     # With HTTPS:
     # scheme: https
     # tls_config: {ca_file: /etc/hraft/ca.pem}
-    # With authentication, a user with the role `read`:
+    # With authentication, a user who cannot read your keys (`hraft users add prometheus --role read --read nothing/`):
     # basic_auth: {username: prometheus, password_file: /etc/prometheus/hraft.password}

@@ -65,3 +65,5 @@ class NodeSettings(msgspec.Struct, frozen=True):
     backups_kept_count: int = 24
     #: The size at which the store is full. If None, the size is derived from the memory limit of the process.
     quota_bytes: int | None = None
+    #: Whether this start, and each later start on the same data directory, fails without a user file.
+    requires_auth: bool = False
