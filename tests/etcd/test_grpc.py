@@ -369,6 +369,9 @@ class UserTests(GrpcTestCase):
             self.assertEqual(9, self.failed("Auth/UserGrantRole", m.GrantRoleRequest("new", role), token=admin)[0])
         self.call("Auth/UserRevokeRole", m.RevokeRoleRequest("bob", "write:bob"), m.HeaderResponse, token=admin)
         self.assertEqual((), self.node.state_machine.users["bob"].rules)
+        self.assertIn(
+            "hraft users change", self.failed("Auth/UserGrantRole", m.GrantRoleRequest("bob", "write:bob"), token=admin)[1]
+        )
 
     def test_a_user_who_is_in_the_file_too_is_not_changed(self) -> None:
         """As after `hraft users import`. The change would be reported, and the user would keep its access."""
