@@ -40,8 +40,9 @@ from hraft.client.errors import (
     Unavailable,
 )
 from hraft.client.results import ClusterView
-from hraft.client.routing.caller import FULL_NODE_CODES, Caller
+from hraft.client.routing.caller import Caller
 from hraft.client.routing.clusters import SPLIT_BRAIN
+from hraft.client.routing.outcomes import FULL_NODE_CODES
 from hraft.client.routing.urls import parse_endpoint
 from hraft.errors import BadUserFile, HraftError, printable
 
@@ -185,13 +186,13 @@ class Session:
         Return the seconds until the next check is due, or None if the wait has reached that limit and checks should stop. With
         --json, nothing is printed.
         """
-        waiting_since = caller.waiting_since
+        waiting_since = caller.progress.waiting_since
         waited_seconds = 0.0 if waiting_since is None else caller.driver.seconds() - waiting_since
         if waited_seconds < self.silence_seconds:
             return self.silence_seconds - waited_seconds
         if not self.printing.is_json:
-            reason = caller.last_error or f"{caller.last_url}: no response yet"
-            left_seconds = max(0.0, caller.waiting_until - caller.driver.seconds())
+            reason = caller.progress.last_error or f"{caller.last_url}: no response yet"
+            left_seconds = max(0.0, caller.progress.waiting_until - caller.driver.seconds())
             trying = "still trying" if left_seconds == float("inf") else f"trying for {left_seconds:.0f} s more"
             print_error(f"hraft: {printable(reason)}; {trying}")
         return None

@@ -41,7 +41,7 @@ UNSENT_BYTES = 128 * 1024
 #: How long to wait for a TCP connection, unless the caller passes another value.
 CONNECT_TIMEOUT_SECONDS = 30.0
 #: The delay between connection attempts to the addresses of one host. Twisted also waits this long after the last address has
-#: refused the connection. With Twisted's longer default, `Caller.check_clusters` would mistake a node that is down for a slow
+#: refused the connection. With Twisted's longer default, `EndpointCheck` would mistake a node that is down for a slow
 #: network.
 _NEXT_ADDRESS_SECONDS = 0.05
 #: The errors from binding to an address family that is disabled on this machine. A host name may still resolve to such an

@@ -464,7 +464,7 @@ def ask_over_http(caller: Caller) -> Ask:
         if document is not None:
             headers = (("Content-Type", "application/json"),)
             request, seconds = Request("POST", path, "", headers, msgspec.json.encode(document)), ANSWER_TIMEOUT_SECONDS
-        response = await caller.exchange(url_of(str(target)), request, seconds, seconds)
+        response = await caller.exchanger.exchange(url_of(str(target)), request, seconds, seconds, caller.scope)
         if response.headers.get("content-type", "").startswith("text/plain"):
             # The target may be a Raft port by mistake. Its plain text reply names the HTTP port, so keep the text for the log.
             text = response.body[:_TEXT_BYTES].decode("utf-8", "replace")

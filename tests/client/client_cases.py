@@ -27,9 +27,9 @@ def client_on(cluster: FakeCluster, endpoints: Any = None, **options: Any) -> Cl
     caller.endpoints._order = caller.endpoints.urls
     caller.endpoints._written_at = deque(maxlen=1)  # It looks for the leader from its first write on.
     caller.scope.phase = 0.0
-    caller._ask_for_cluster = cluster.on_the_side(caller._ask_for_cluster)
-    caller._ask_quietly = cluster.on_the_side(caller._ask_quietly)
-    caller._ask_for_members = cluster.on_the_side(caller._ask_for_members)
+    caller.endpoint_check._ask_for_cluster = cluster.on_the_side(caller.endpoint_check._ask_for_cluster)
+    caller.endpoint_check._ask_quietly = cluster.on_the_side(caller.endpoint_check._ask_quietly)
+    caller.endpoint_check._ask_for_members = cluster.on_the_side(caller.endpoint_check._ask_for_members)
     client._caller.batches.batching_threshold = float("inf")  # Each fault of the cluster is for one request.
     return client
 

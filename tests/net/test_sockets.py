@@ -14,7 +14,7 @@ from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraft.client.routing.caller import CLIENT_CLUSTER_CHECK_SECONDS
+from hraft.client.routing.endpoint_check import CLIENT_CLUSTER_CHECK_SECONDS
 from hraft.errors import BadAddress, PortUnusable
 from hraft.net.addresses import Address, Endpoint, parse_listening
 from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT, host_endpoint, listen

@@ -252,7 +252,7 @@ def _wait_for_content(synchronizer: Synchronizer, now: float, until: float) -> b
     if synchronizer.scope.reason is RELEASED:
         return False
     synchronizer.scope.check()
-    reason = synchronizer.caller.last_error or "no response"
+    reason = synchronizer.caller.progress.last_error or "no response"
     raise Unavailable(f"the mirror of {synchronizer.display_prefix!r} has no content yet; last error: {reason}")
 
 

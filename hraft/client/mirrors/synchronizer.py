@@ -284,7 +284,7 @@ class Synchronizer:
     def is_cut_off(self, seconds: float) -> bool:
         """Return whether the mirror's watch has been failing to reach any node for more than `seconds`."""
         since = None if (watch := self._watch) is None else watch.disconnected_since
-        return since is not None and self._driver.seconds() - since > seconds and self.caller.last_error is not None
+        return since is not None and self._driver.seconds() - since > seconds and self.caller.progress.last_error is not None
 
     # --- the cache -------------------------------------------------------------------------------
 
@@ -309,7 +309,7 @@ class Synchronizer:
             try:
                 if found is not None:
                     if has_waited:
-                        raise Unavailable(self.caller.last_error or "no response")
+                        raise Unavailable(self.caller.progress.last_error or "no response")
                     self._take(await self._read(deadline, scope=self.scope.child(refused_seconds=0)))
             except (Unavailable, BadResponse) as error:
                 outage = error
@@ -493,7 +493,7 @@ class Synchronizer:
 
     async def _follow(self, must_read: bool) -> None:
         read_at = -inf if self._was_cancelled else self._driver.seconds()
-        failures_count = self.caller.failed_attempts_count
+        failures_count = self.caller.progress.failed_attempts_count
         while self.scope.reason is None:
             try:
                 if must_read:
@@ -502,10 +502,10 @@ class Synchronizer:
                     if not self.has_read:  # The keys came from the cache file, so keep trying to read from a node.
                         continue
                     must_read = False
-                    read_at, failures_count = self._driver.seconds(), self.caller.failed_attempts_count
+                    read_at, failures_count = self._driver.seconds(), self.caller.progress.failed_attempts_count
                 if self.cache is not None:
                     self.cache.start()
-                self.caller.check_clusters_in_background()
+                self.caller.endpoint_check.in_background(self.caller.call, self.caller.overload)
                 await self._watch_changes(read_at, failures_count)
             except Closed:
                 return
@@ -531,7 +531,7 @@ class Synchronizer:
         """
 
         async def compare() -> None:
-            has_failed = self.caller.failed_attempts_count != failures_count
+            has_failed = self.caller.progress.failed_attempts_count != failures_count
             continued_seconds = _CONTINUED_SECONDS if has_failed else _CONTINUED_WITHOUT_FAILURE_SECONDS
             if watch.has_connected or self._driver.seconds() - read_at > continued_seconds:
                 await self._compare(watch)

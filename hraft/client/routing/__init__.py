@@ -1,1 +1,11 @@
-"""Delivers each request to a node that can serve it: node selection, timeouts, retries and exactly-once writes."""
+"""Delivers each request to a node that can serve it. Start with the retry loop in `caller`.
+
+- `endpoints`, `member_list`, `urls`: Which nodes are there, and which one is tried next?
+- `exchange`, `batches`, `key_paths`: How does one request reach one node?
+- `timeouts`, `probes`, `hedges`: When is a response late, and when does an attempt stop waiting for it?
+- `overload`: When does a call stay at its node, or wait longer, to spare a connection?
+- `outcomes`, `sessions`: Was a write executed, and what makes its retry safe?
+- `failures`: How long does a call pause, and when does it give up?
+- `clusters`, `endpoint_check`, `own_writes`: Which cluster is this, and may the client switch to it?
+- `scope`, `callbacks`, `event_log`: What cancels a call, how do the program's callbacks run, and what is logged?
+"""

@@ -37,6 +37,10 @@ _RESULTS_OF_THE_STORE = frozenset(
     {"condition_failed", "key_not_found", "lease_not_found", "not_a_number"}
     | {"result_too_large", "too_many_keys", "too_many_leases"}
 )
+#: The error codes of a node that has reached its limit of connections or watches.
+FULL_NODE_CODES = ("too_many_connections", "too_many_watchers")
+#: The error codes of a node that serves no calls at all, as opposed to a node that is busy.
+_OUT_OF_SERVICE_CODES = ("no_leader", "node_removed", "stopping", "joining")
 
 
 def classify(status: int, problem: dict[str, Any], is_write: bool) -> Verdict:
@@ -70,6 +74,25 @@ def is_foreign_response(response: Response, problem: dict[str, Any]) -> bool:
     # A missing cluster header is not enough evidence: nodes of earlier releases do not send it, and some proxies strip it. So a
     # successful response is accepted unless it is HTML.
     return response.status >= 300 or is_html_page(response.headers)
+
+
+def is_served(response: Response) -> bool:
+    """Return whether the node has handled the request, with a result, a rejection or a redirect.
+
+    False means that the node was unable to serve the request, for example because it has no leader.
+    """
+    problem = problem_document(response) if response.status >= 400 else {}
+    return classify(response.status, problem, is_write=False) in (Verdict.FINAL, Verdict.REDIRECT)
+
+
+def is_out_of_service(response: Response) -> bool:
+    """Return whether `response` comes from a node that serves no calls, or from a proxy that cannot reach a node."""
+    code = problem_document(response).get("code")
+    return code in _OUT_OF_SERVICE_CODES or (code is None and response.status in (502, 503))
+
+
+def describe(response: Response) -> str:
+    return f"{response.url}: {response.status} {problem_document(response).get('detail', '')}".rstrip()
 
 
 def is_html_page(headers: Mapping[str, str]) -> bool:

@@ -23,7 +23,7 @@ If only an outdated cluster responds, the effect depends on whether the client h
 - A client that has only read continues with the older data. Its mirrors load that data, and log a warning. Its watches log a
   warning, and raise Refused (`bad_revision`).
 
-To learn the revision of a cluster, `Caller` may count the keys with the prefix `hraft-revision-check`. The user needs no
+To learn the revision of a cluster, the client may count the keys with the prefix `hraft-revision-check`. The user needs no
 permission for that prefix.
 
 A cluster whose disks were rolled back reuses revisions, and a client cannot distinguish it from the cluster before the rollback.

@@ -189,7 +189,9 @@ class Sessions:
             response = await self._caller.call(Request("POST", "/v1/sessions", body=b"", is_write=True), deadline, scope=scope)
         except OutcomeUnknown as error:
             scope.check()
-            raise Unavailable(f"no response in time, nothing was written; last error: {self._caller.last_error}") from error
+            raise Unavailable(
+                f"no response in time, nothing was written; last error: {self._caller.progress.last_error}"
+            ) from error
         if response.status >= 300:
             # Report a definite failure, even if an earlier attempt may have opened a session. An unused session does no harm.
             raise error_from(replace(response, had_unknown_outcome=False))

@@ -90,7 +90,7 @@ def attempt_seconds(
     remaining_seconds: float,
     timeouts_count: int,
     longest_seconds: float,
-    is_slow: bool = False,
+    is_long_running: bool = False,
     *,
     usual_seconds: float | None = None,
     calls_count: int = 0,
@@ -102,14 +102,14 @@ def attempt_seconds(
     `timeouts_count` is the number of attempts of this call that have timed out.
 
     Successive attempts get 1, 2, 4, 4 and 4 fifteenths of the call's time, because several nodes can be unresponsive. With a long
-    deadline, they get less than these shares. `is_slow` marks a request for which even a healthy node may need seconds; its first
+    deadline, they get less than these shares. `is_long_running` marks a request that takes seconds on a healthy node; its first
     attempt gets half of the time.
 
     `usual_seconds` is `ResponseTimes.longest_seconds`, a time that few responses exceed. If it is short, the first attempt is
     short as well, unless the client has many other calls in progress (`calls_count`) or the request is large (`size_bytes`). If
     it is long, the cluster is overloaded, and the attempt gets more time, because an early retry would add to the load.
     """
-    if is_slow:
+    if is_long_running:
         return max(0.0, min(longest_seconds, remaining_seconds / (1 if timeouts_count else 2)))
     if timeouts_count:
         share_seconds = remaining_seconds / (7, 3, 2, 1)[min(timeouts_count, 4) - 1]

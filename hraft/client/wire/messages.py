@@ -31,7 +31,7 @@ class Request(Struct, frozen=True):
     #: Whether nodes may redirect the request to the leader (`?redirect`) instead of forwarding it.
     is_redirected: bool = False
     #: Whether a healthy node may need some seconds for the response.
-    is_slow: bool = False
+    is_long_running: bool = False
     #: Whether the caller reads the body of a successful response from `Response.stream` instead of `Response.body`.
     is_streamed: bool = False
     #: The cluster that a write is meant for. Nodes of other clusters reject it.

@@ -138,7 +138,7 @@ class Program:
             # ended. A write without a session cannot be retried after a lost response. A slow request has time for only two
             # attempts.
             is_wanted = (options.get("scope") or self.client._scope).reason is None
-            if is_wanted and (request.is_repeatable or isinstance(error, Unavailable)) and not request.is_slow:
+            if is_wanted and (request.is_repeatable or isinstance(error, Unavailable)) and not request.is_long_running:
                 self.progress.call_failed(call.what, call.began_at_seconds, given_seconds, error)
             raise
         finally:

@@ -19,8 +19,8 @@ _REQUESTS_PER_HANDSHAKE_COUNT = 4 * HANDSHAKE_REQUESTS_COUNT
 class WorkQueue:
     """The queue of client work in one node process, handled in order of arrival.
 
-    Queued work is never cancelled, even if its client has timed out. As in a real node, handshakes get only a fifth of the time
-    while requests are waiting.
+    Queued work is never cancelled, even if its client has timed out. Handshakes get only a fifth of the time while requests are
+    waiting. Unlike this queue, a real TLS port starts the newest and the urgent connections first, and drops abandoned ones.
 
     `request_seconds` returns the current processing time of one request. It is called when each item starts, so work that is
     already queued also speeds up when the node becomes faster.

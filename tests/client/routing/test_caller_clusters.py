@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from hraft.client.errors import Compacted, LeaseLost, LeaseNotFound, LockLost, Refused, Unavailable
-from hraft.client.routing.caller import CLIENT_CLUSTER_CHECK_SECONDS
+from hraft.client.routing.endpoint_check import CLIENT_CLUSTER_CHECK_SECONDS
 from hraft.client.transactions import Compare, Put
 from hraft.kv.store import KeyValueStore
 from tests.client.client_cases import ClientTestCase

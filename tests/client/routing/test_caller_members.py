@@ -260,7 +260,7 @@ class MemberTests(ClientTestCase):
 
     def test_a_list_that_never_arrives_delays_a_slow_call_by_five_seconds_at_most(self):
         self.slow_down(4.0)
-        self.client._caller.response_times.add(9.0)
+        self.client._caller.overload.response_times.add(9.0)
         self.cluster.faults.extend([self.cluster.passed, self.cluster.hang])
         self.done(self.client.get("a"), 9.0)
 

@@ -21,7 +21,7 @@ def stranger(status):
 
 def call(cluster, request, *faults):
     client = client_of(cluster)
-    client._caller._has_checked_clusters = True
+    client._caller.endpoint_check.is_due = False
     cluster.faults.extend(faults)
     return outcome_of(cluster, client._caller.call(request), 1)
 

@@ -26,7 +26,7 @@ class FailingWatchTests(ClientTestCase):
         self.check(self.cluster.say(503, "too_many_connections"), is_mirror=True)
 
     def test_a_mirror_waits_longer_for_its_watch_at_a_slow_node(self):
-        self.client._caller.response_times.add(2)
+        self.client._caller.overload.response_times.add(2)
         self.cluster.faults.extend([self.cluster.passed, self.cluster.hang])
         self.kept = self.done(self.client.mirror("a").__aenter__(), 14)
         self.assertEqual(1, len(self.requests("GET", "/v1/watch")))
@@ -53,6 +53,6 @@ class FailingWatchTests(ClientTestCase):
         endpoints._order = (*others, first)
         for url in others:
             endpoints.failed(url)
-        self.client._caller._has_checked_clusters = True
+        self.client._caller.endpoint_check.is_due = False
         self.check(self.cluster.hang, is_mirror=False)
         self.done(self.client.watch("b").__aenter__())

@@ -217,7 +217,7 @@ async def _keep_lease(client, leases, ttl_seconds=15):
 def test_a_stranger_that_asks_for_a_login_does_not_stop_writes(scene):
     page = b"HTTP/1.1 401 Unauthorized\r\nContent-Type: text/html\r\nContent-Length: 0\r\n\r\n"
     scene.fleet.routes.proxy_response = lambda connection: page if connection.node is scene.node else None
-    scene.client._caller.credentials = Credentials.of_password("ann", "secret")
+    scene.client._caller.exchanger.credentials = Credentials.of_password("ann", "secret")
     assert scene.run(scene.client.put("a", "1")) < 1
 
 
@@ -471,7 +471,7 @@ def test_a_hedge_counts_if_the_first_attempt_fails_before_its_response(scene, ha
             raise
 
     scene.run(_keep_lease(scene.client, leases := [], ttl_seconds=600))
-    exchange, scene.client._caller._exchange = scene.client._caller._exchange, fail_first
+    exchange, scene.client._caller.exchanger.send = scene.client._caller.exchanger.send, fail_first
     scene.fleet.routes.work_seconds = lambda node: 1.3
     scene.node.pause()
     scene.paths.clear()

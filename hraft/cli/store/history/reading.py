@@ -92,7 +92,7 @@ async def read_changes(
 async def read_page(session: Session, client: Client, query: list[Pair]) -> Any:
     """Return the document of one response."""
     with naming_old_node(session):
-        return json.loads(check_success(await client._call(Request("GET", PATH, query_of(query), is_slow=True))).body)
+        return json.loads(check_success(await client._call(Request("GET", PATH, query_of(query), is_long_running=True))).body)
 
 
 @contextmanager
