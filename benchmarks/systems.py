@@ -209,8 +209,8 @@ class Etcd(EtcdRequests):
             self.headers = {}
             self.headers = {"Authorization": self._call_auth("authenticate", name=logins.USER, password=logins.PASSWORD)["token"]}
 
-    def _call_auth(self, name: str, **fields: str) -> Any:
-        return json.loads(self._get(self.port, f"/v3/auth/{name}", json.dumps(fields).encode()))
+    def _call_auth(self, route: str, **fields: str) -> Any:
+        return json.loads(self._get(self.port, f"/v3/auth/{route}", json.dumps(fields).encode()))
 
     def _leads(self, port: int) -> bool:
         try:

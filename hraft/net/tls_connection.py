@@ -178,7 +178,7 @@ class SecuredConnection(BufferingTLSTransport):
         try:
             flush = self._aggregator.flush
         except AttributeError:  # This release of Twisted lacks the private name.
-            self.write(data)
+            self.write(data)  # type: ignore[no-untyped-call]
             return
         flush()
         super().write(data)  # type: ignore[no-untyped-call]

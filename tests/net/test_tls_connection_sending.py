@@ -64,11 +64,11 @@ def test_data_needs_no_event_loop_iteration_and_follows_earlier_writes(ends):
 
 
 def test_a_slow_reader_gets_all_data_in_order_even_after_a_close(ends):
-    (client, server), random, sent = ends, Random(0), b""
+    (client, server), chance, sent = ends, Random(0), b""
     for _ in range(60):
-        sent += (data := random.randbytes(random.choice([1, 100, 20_000, 70_000])))
-        random.choice([server.tls.write, server.tls.write_now])(data)
-        random.choice([client.tcp.doRead, server.tcp.doWrite, lambda: server.clock.advance(0)])()
+        sent += (data := chance.randbytes(chance.choice([1, 100, 20_000, 70_000])))
+        chance.choice([server.tls.write, server.tls.write_now])(data)
+        chance.choice([client.tcp.doRead, server.tcp.doWrite, lambda: server.clock.advance(0)])()
     server.tls.loseConnection()
     assert len(client.inner.received) < len(sent)
     run(client, server, turns_count=300)
