@@ -29,7 +29,8 @@ from hraft.http.problems import Problem
 from hraft.kv import history
 from hraft.kv.store import KeyValueStore
 from hraft.limits import QUIET_REVISIONS_COUNT
-from hraft.web.store.watch_hub import WatchFilter, leaderless
+from hraft.web.store.watch_hub import leaderless
+from hraft.web.store.watch_messages import WatchFilter
 
 _encode: Final = msgspec.json.Encoder().encode
 #: If a gRPC client sets `fragment` in its watch request, a message with more bytes of events than this is split between events,

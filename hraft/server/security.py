@@ -27,7 +27,8 @@ from twisted.internet.interfaces import IProtocolFactory, IStreamClientEndpoint
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
-from hraft.auth.logins import Logins, UserFileCache
+from hraft.auth.logins import Logins
+from hraft.auth.user_file_cache import UserFileCache
 from hraft.kv.store import KeyValueStore
 from hraft.kv.users import User
 from hraft.net import certificates

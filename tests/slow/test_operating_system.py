@@ -14,7 +14,7 @@ import pytest
 from twisted.internet import tcp
 
 from hraft import operating_system
-from hraft.client.drivers import blocking
+from hraft.client.drivers import network_errors
 from hraft.net.sockets import enable_options, set_dead_peer_timeout
 from hraft.operating_system.files import fsync
 from hraft.operating_system.processes import raise_open_files_limit
@@ -70,6 +70,6 @@ def test_the_clock_of_leases_counts_the_sleep_of_a_mac(monkeypatch):
 @pytest.mark.parametrize("text", ["timed out", "The read operation timed out", "the job has timed out"])
 def test_a_timeout_of_a_socket_may_be_early_by_the_steps_of_a_clock(monkeypatch, text):
     """Before Python 3.13, they are 16 ms on Windows. Wine has finer ones."""
-    monkeypatch.setattr(blocking, "monotonic_seconds", lambda: 0.97)
-    assert blocking._is_network_error(TimeoutError(text), expires_at=1.0) == ("job" not in text)
-    assert not blocking._is_network_error(TimeoutError(text), expires_at=2.0)
+    monkeypatch.setattr(network_errors, "monotonic_seconds", lambda: 0.97)
+    assert network_errors.is_network_error(TimeoutError(text), expires_at=1.0) == ("job" not in text)
+    assert not network_errors.is_network_error(TimeoutError(text), expires_at=2.0)

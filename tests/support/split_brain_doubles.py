@@ -139,6 +139,11 @@ class _Caller(DoubleCaller):
         self.machines = machines
         self.credentials: object = "a token"
 
+    def without_credentials(self):
+        anonymous = _Caller(self.machines)
+        anonymous.credentials = None
+        return anonymous
+
     async def call_node(self, url: str, request: Request) -> Response:
         return self.machines.respond(url, request.path, self.credentials is not None)
 

@@ -13,7 +13,8 @@ from hraft.kv.commands import Command, Delete, Set, SetMany, encode_command
 from hraft.kv.history import Change
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
-from hraft.web.store.watch_hub import Hub, StreamFormat, Watcher, WatchFilter
+from hraft.web.store.watch_hub import Hub, Watcher
+from hraft.web.store.watch_messages import StreamFormat, WatchFilter
 
 ALL = WatchFilter(b"", b"")
 

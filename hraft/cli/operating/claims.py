@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from copy import copy
-
 from hraft.client.errors import BadResponse, ClientError
 from hraft.client.routing.caller import Caller
 from hraft.client.wire.messages import Request, check_success
@@ -23,7 +21,7 @@ async def claim_without_login(caller: Caller, url: str) -> ReportedClaim:
 
     Raises ClientError if the node does not respond or does not identify its cluster.
     """
-    claim = await _claim_from(_without_credentials(caller), url)
+    claim = await _claim_from(caller.without_credentials(), url)
     if claim is None:
         raise BadResponse(f"{url}: the response names no cluster")
     return claim
@@ -31,17 +29,9 @@ async def claim_without_login(caller: Caller, url: str) -> ReportedClaim:
 
 async def read_without_login(caller: Caller, url: str, path: str) -> bytes:
     """Request `path` from the node at `url` without sending credentials, and return the response body. Raises ClientError."""
-    return check_success(await _without_credentials(caller).call_node(url, Request("GET", path))).body
+    return check_success(await caller.without_credentials().call_node(url, Request("GET", path))).body
 
 
 async def _claim_from(caller: Caller, url: str) -> ReportedClaim | None:
     response = await caller.call_node(url, Request("GET", "/v1/discovery"))
     return read_claim(response.body, response.cluster)
-
-
-def _without_credentials(caller: Caller) -> Caller:
-    # The shallow copy shares the connections and the cancellation scope of `caller`, so closing the client also ends the copy's
-    # requests.
-    anonymous = copy(caller)
-    anonymous.credentials = None
-    return anonymous

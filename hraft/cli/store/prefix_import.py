@@ -25,7 +25,7 @@ from hraft.cli.store.key_files.entries import Warn, quoted
 from hraft.cli.store.prefix_reading import read_prefix
 from hraft.client.checkpoints import is_checkpoint
 from hraft.client.client import Client
-from hraft.client.results import DeleteDone
+from hraft.client.results import DeleteDone, KeyValue
 from hraft.client.transactions import Compare, Comparison, Delete, Put
 from hraft.errors import HraftError
 
@@ -88,27 +88,17 @@ class PrefixImport:
             for key, value in values.items()
             if present.get(key) != (value, None)
         ]
-        if leased := [pair.key for pair in pairs if pair.lease is not None and pair.key in self._values]:
-            self._warn(
-                f"the file overwrites {counted(len(leased), 'key', ',')} with a lease, which will no longer expire, "
-                f"such as {quoted(leased[0])}"
-            )
+        self._warn_of_leases(pairs)
         others = [pair for pair in pairs if pair.key not in self._values]
         marks = [pair.key for pair in others if pair.lease is None and is_checkpoint(pair.key, pair.value)]
-        spared = {*marks, *(pair.key for pair in others if pair.lease is not None)}
-        # Do not prune a key that has a value in the store if the .env file has an empty placeholder line for it. The real value
-        # may have been set by hand.
-        if self._model is not None:
-            spared |= {pair.key for pair in others if pair.value and self._model.has_placeholder_for(pair.key)}
+        spared = {*marks, *self._unprunable_keys(others)}
         replaced = replaced_keys_of(self._values)
         deletions = [pair.key for pair in others if (self._is_pruning or pair.key in replaced) and pair.key not in spared]
         if self._flags is not None:
             self._flags.check_store(values, pairs, deletions)
         if self._is_pruning:
             report_checkpoints(marks, "not pruned", "`hraft del` deletes them", self._warn)
-        unchecked = [key for key in (*self._values, *deletions) if key not in self._permitted]
-        await check_permissions(self._session, client, [Put(key, b"") for key in unchecked])
-        self._permitted.update(unchecked)
+        await self._check_permissions(client, deletions)
         self._room.check(self._values, deletions, pairs)
         guards = [Compare(key).lease == 0 for key in deletions]
         if self._model is None:
@@ -120,13 +110,35 @@ class PrefixImport:
         self._model.check(values, kept, spared, [key for key in deletions if key not in replaced], leases)
         if len(pairs) > limits.TRANSACTION_KEYS_COUNT - 2 * limits.TRANSACTION_OPERATIONS_COUNT:
             return Plan(changes, deletions, guards, is_guarded=False)
-        # A comparison on a prefix covers only existing keys, so it misses deletions. Each key that must stay therefore gets its
-        # own guard, which checks that the key still exists.
         staying = [*kept, *(key for key, value in values.items() if present.get(key) == (value, None))]
-        guards = [Compare(self._prefix, is_prefix=True).mod_revision < revision + 1]
-        guards += [Compare(key).version > 0 for key in staying]
+        guards = self._guards_of_prefix(revision, staying)
         most_count = limits.TRANSACTION_OPERATIONS_COUNT
         return Plan(changes, deletions, guards[:most_count], is_guarded=len(guards) <= most_count)
+
+    def _warn_of_leases(self, pairs: list[KeyValue]) -> None:
+        if leased := [pair.key for pair in pairs if pair.lease is not None and pair.key in self._values]:
+            self._warn(
+                f"the file overwrites {counted(len(leased), 'key', ',')} with a lease, which will no longer expire, "
+                f"such as {quoted(leased[0])}"
+            )
+
+    def _unprunable_keys(self, others: list[KeyValue]) -> set[bytes]:
+        spared = {pair.key for pair in others if pair.lease is not None}
+        # Do not prune a key that has a value in the store if the .env file has an empty placeholder line for it. The real value
+        # may have been set by hand.
+        if self._model is not None:
+            spared |= {pair.key for pair in others if pair.value and self._model.has_placeholder_for(pair.key)}
+        return spared
+
+    async def _check_permissions(self, client: Client, deletions: list[bytes]) -> None:
+        unchecked = [key for key in (*self._values, *deletions) if key not in self._permitted]
+        await check_permissions(self._session, client, [Put(key, b"") for key in unchecked])
+        self._permitted.update(unchecked)
+
+    def _guards_of_prefix(self, revision: int, staying: list[bytes]) -> list[Comparison]:
+        # A comparison on a prefix covers only existing keys, so it misses deletions. Each key that must stay therefore gets its
+        # own guard, which checks that the key still exists.
+        return [Compare(self._prefix, is_prefix=True).mod_revision < revision + 1, *(Compare(key).version > 0 for key in staying)]
 
     async def write(self, client: Client, on_change: OnChange) -> tuple[int, int]:
         """Execute the import, and return the number of written keys and the number of deleted keys.

@@ -8,7 +8,7 @@ lock that such a call could find already held. For the same reason, a connection
 thread. Other threads only shut its socket down.
 
 A signal handler can raise any built-in exception. So the driver reports its own conditions only with its own exception classes,
-and `_is_network_error` has to recognize only the errors of sockets and of http.client.
+and `is_network_error` has to recognize only the errors of sockets and of http.client.
 
 Under gevent, a signal handler runs in the hub, which must not block. So `close`, `release`, `resign` and `revoke` may return at
 once there, and finish in the background (see `clean_up`).
@@ -19,18 +19,15 @@ a lock or running a job then raises RuntimeError.
 
 from __future__ import annotations
 
-import _thread
 import atexit
 import codecs
 import http.client
 import io
 import os
 import random
-import re
 import socket
 import ssl
 import sys
-import threading
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
@@ -39,9 +36,9 @@ from time import sleep
 from typing import Any, TypeAlias, TypeVar, cast
 from weakref import ref
 
-from hraft.client.drivers.descriptors import CheckedReader, ReadTimeout, adopt, check_all, is_own, is_readable
+from hraft.client.drivers.descriptors import CheckedReader, adopt, check_all, is_own, is_readable
 from hraft.client.drivers.disk import RealDisk
-from hraft.client.drivers.forks import NETWORK_SECONDS, delaying_exit, delaying_forks, prepare_for_threads, start_before_exit
+from hraft.client.drivers.forks import NETWORK_SECONDS, delaying_forks, prepare_for_threads
 from hraft.client.drivers.interface import (
     CLOSED_BY_NODE,
     CONNECT_TIMEOUT,
@@ -50,7 +47,6 @@ from hraft.client.drivers.interface import (
     ENDLESS,
     IDLE_SECONDS,
     INCOMPLETE,
-    LONGEST_WAIT_SECONDS,
     NOT_HTTP,
     OWN_CONNECTION,
     UNKNOWN_HOST,
@@ -66,12 +62,14 @@ from hraft.client.drivers.interface import (
     is_refused_by_tls,
     monotonic_seconds,
     reason_of,
-    reraise_unless,
     response_timeout,
     wall_clock_seconds,
 )
+from hraft.client.drivers.name_lookup import NameLookup
+from hraft.client.drivers.network_errors import is_network_error
+from hraft.client.drivers.threads import ThreadLatch, gevent_if_patched, start_thread
 from hraft.client.drivers.tls import TlsFiles
-from hraft.client.drivers.uwsgi import are_threads_forbidden, forbidding_threads
+from hraft.client.drivers.uwsgi import forbidding_threads
 from hraft.client.errors import ClientError
 
 _PIECE_BYTES = 64 * 1024
@@ -79,8 +77,6 @@ _PIECE_BYTES = 64 * 1024
 _HEADERS_SECONDS = 0.5
 #: How long interpreter exit waits for each greenlet that `clean_up` has spawned on behalf of a signal handler.
 _CLEAN_UP_SECONDS = 5.0
-#: After a DNS lookup has returned its result, how long the caller waits for the lookup thread to exit.
-_THREAD_END_SECONDS = 0.2
 _NO_DELAY = nullcontext()
 
 T = TypeVar("T")
@@ -110,7 +106,7 @@ def clean_up(call: Coroutine[Any, Any, None]) -> None:
     Unlike `run`, this may also be called in gevent's hub and during interpreter shutdown. Signal handlers and destructors release
     things there, where other client calls can fail.
     """
-    gevent = _gevent("socket")
+    gevent = gevent_if_patched("socket")
     try:
         # gevent runs signal handlers in its hub greenlet, which must not block. So run the call in a new greenlet.
         if gevent and isinstance(gevent.getcurrent(), gevent.hub.Hub):
@@ -136,45 +132,6 @@ def _finish_cleaning() -> None:
         greenlet.join(_CLEAN_UP_SECONDS)
 
 
-def _gevent(module: str) -> Any:
-    """Return gevent if it has patched this module, and otherwise None."""
-    is_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
-    return sys.modules.get("gevent") if is_patched and is_patched(module) else None
-
-
-def _start_thread(work: Callable[[], None], name: str | None) -> None:
-    """Run `work` in a new daemon thread, without waiting for the thread to start. Raises NoThread.
-
-    If `name` is None, or under gevent, the thread is a low-level `_thread` thread that is not registered with `threading`.
-
-    The caller never calls `Thread.start` itself, because that method waits for the new thread. A signal handler could raise an
-    exception during the wait. Under gevent, the wait would also run other greenlets, even between a fork and its exec. So a
-    low-level helper thread calls `Thread.start`.
-    """
-
-    def start() -> None:
-        try:
-            with delaying_exit():
-                threading.Thread(target=work, name=name, daemon=True).start()
-        except RuntimeError:  # The process cannot start any more threads, so do the work in this helper thread.
-            work()
-
-    if sys.is_finalizing():
-        raise NoThread("the interpreter is shutting down")
-    if are_threads_forbidden.get():
-        raise NoThread("uWSGI allows no thread here")
-    try:
-        if _gevent("threading"):
-            # Under gevent, do not use `threading.Thread`. The "thread" is a greenlet, which keeps running in a forked child.
-            # `threading` drops its record of it at the fork, so a `Thread` would end with a KeyError.
-            _thread.start_new_thread(work, ())
-        else:
-            start_before_exit(work if name is None else start)
-    except RuntimeError as error:
-        reraise_unless(error, "new thread")
-        raise NoThread(*error.args) from None
-
-
 class BlockingDriver:
     """The I/O of the client with sockets and threads. Its methods never suspend a coroutine."""
 
@@ -194,7 +151,7 @@ class BlockingDriver:
         self._streams: dict[int, ref[_ResponseStream]] = {}
         #: The DNS lookups whose result has not been used yet, by host. If a lookup outlasts the connection attempt that started
         #: it, a later attempt uses its result.
-        self._lookups: dict[str, _Lookup] = {}
+        self._lookups: dict[str, NameLookup] = {}
         self._chance = random.Random()
         self.process_id = os.getpid()
 
@@ -205,8 +162,8 @@ class BlockingDriver:
     def random(self) -> float:
         return self._chance.random()
 
-    def latch(self) -> _Latch:
-        return _Latch()
+    def latch(self) -> ThreadLatch:
+        return ThreadLatch()
 
     def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
         prepare_for_threads()
@@ -216,7 +173,7 @@ class BlockingDriver:
                 sleep(delay_seconds)
             run(task())
 
-        _start_thread(work, "hraft-client")
+        start_thread(work, "hraft-client")
 
     def start_callback(self, task: BackgroundTask) -> None:
         # Start a thread even where threads are otherwise forbidden (under uWSGI). If not, a mirror that has no background thread
@@ -228,7 +185,7 @@ class BlockingDriver:
         function()
 
     def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
-        done, errors = _Latch(), list[BaseException]()
+        done, errors = ThreadLatch(), list[BaseException]()
 
         async def task() -> None:
             try:
@@ -347,7 +304,7 @@ class BlockingDriver:
                     _set_up(connection.sock, handshake, scope)
         except BaseException as error:
             _close(connection)
-            if not _is_network_error(error, expires_at):
+            if not is_network_error(error, expires_at):
                 raise
             if isinstance(error, TimeoutError):
                 raise NotSent(CONNECT_TIMEOUT, has_timed_out=True) from error
@@ -358,7 +315,7 @@ class BlockingDriver:
 
     def _open_socket(self, host: str, port: int, expires_at: float, scope: CancelToken) -> socket.socket:
         """Try the addresses of `host` in order, and return a socket for the first that accepts. Raises NotSent or OSError."""
-        lookup = self._lookups.get(host) or self._lookups.setdefault(host, _Lookup(host))
+        lookup = self._lookups.get(host) or self._lookups.setdefault(host, NameLookup(host))
         lookup.wait(expires_at - self.seconds(), scope)
         self._lookups.pop(host, None)
         error: Exception = NotSent(UNKNOWN_HOST)
@@ -368,7 +325,7 @@ class BlockingDriver:
             try:
                 opened = _connected_socket(address, port, share_seconds, scope)
             except OSError as failure:
-                if not _is_network_error(failure, began_at + share_seconds):
+                if not is_network_error(failure, began_at + share_seconds):
                     raise
                 error = failure
             else:
@@ -410,7 +367,7 @@ def _set_up(opened: socket.socket, step: Callable[[], object], scope: CancelToke
             step()
     except OSError as error:
         # The error of an aborted step is not passed on, because it would look like a failure of the node or of its TLS settings.
-        if not (stops and _is_network_error(error, inf)):
+        if not (stops and is_network_error(error, inf)):
             raise
     finally:
         scope.discard(stop)
@@ -432,7 +389,7 @@ def _call_with_extended_timeout(
         try:
             return step()
         except TimeoutError as error:
-            if not _is_network_error(error, expires_at) or error.errno is not None:
+            if not is_network_error(error, expires_at) or error.errno is not None:
                 raise
         if not (patience and (seconds := patience()) and is_own(opened)):
             raise kind(CONNECT_TIMEOUT if kind is NotSent else response_timeout(waited_seconds), has_timed_out=True)
@@ -461,7 +418,7 @@ def _pool_key(origin: str) -> tuple[str, int]:
     Under gevent, the key includes the current hub, because a gevent socket works only in the native thread of its hub. A thread
     that was started before the monkey patching has a hub of its own.
     """
-    gevent = _gevent("socket")
+    gevent = gevent_if_patched("socket")
     return origin, id(gevent.get_hub()) if gevent else 0
 
 
@@ -479,101 +436,12 @@ def _close(connection: http.client.HTTPConnection) -> None:
     connection.close()
 
 
-class _Lookup:
-    """Resolves a host name in a separate thread if possible, because `getaddrinfo` has no timeout."""
-
-    def __init__(self, host: str) -> None:
-        self.addresses: list[str] = []
-        self._is_done = False
-        self._waiting: list[_Latch] = []
-        work = partial(self._run, host)
-        #: A weak reference to the thread's function. It dies when the thread has run its last instruction, which lets `wait`
-        #: detect that the thread has exited.
-        self._work = ref(work)
-        # An IP address needs no lookup. An IPv6 address may include a scope id.
-        if ":" in host or host.replace(".", "").isdecimal():
-            self.addresses = [host]
-            self._is_done = True
-            return
-        try:
-            _start_thread(work, None)
-        except NoThread:
-            self._run_in_calling_thread(host)
-
-    def _run(self, host: str) -> None:
-        with suppress(OSError, UnicodeError):
-            self._resolve(host)
-        self._is_done = True
-        for woken in self._waiting:
-            woken.set()
-
-    def _resolve(self, host: str) -> None:
-        with delaying_forks(NETWORK_SECONDS):
-            self.addresses = [str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
-
-    def _run_in_calling_thread(self, host: str) -> None:
-        """Resolve the host name like `_run`, but let the exception of a signal handler propagate."""
-        try:
-            self._resolve(host)
-        except (socket.gaierror, UnicodeError):
-            pass
-        except OSError as error:
-            if not _is_network_error(error, inf):
-                raise
-        self._is_done = True
-
-    def wait(self, timeout_seconds: float, scope: CancelToken) -> None:
-        """Wait until the lookup has finished. Raises NotSent at the timeout, or if `scope` ends first."""
-        self._waiting.append(woken := _Latch())
-        if not self._is_done:
-            try:
-                scope.add(woken.set)
-                run(woken.wait(timeout_seconds))
-            finally:
-                scope.discard(woken.set)
-            # Read the latch first. If it is set although the lookup has not finished, then the scope has set it.
-            was_woken = woken.is_set()
-            if not self._is_done:
-                raise NotSent(ENDED) if was_woken else NotSent(CONNECT_TIMEOUT, has_timed_out=True)
-        # Wait briefly for the lookup thread to exit. uWSGI forks without running Python's fork hooks, and if a thread is waiting
-        # for the GIL at that moment, the child hangs.
-        until = monotonic_seconds() + _THREAD_END_SECONDS
-        while self._work() and monotonic_seconds() < until:
-            sleep(0.001)
-
-
 def _is_usable(connection: http.client.HTTPConnection) -> bool:
     """Return whether an idle connection is still open.
 
     The application may have closed its file descriptor, or the node may have closed the connection, for example at a restart.
     """
     return connection.sock is not None and is_own(connection.sock) and not is_readable(connection.sock, 0.0)
-
-
-#: How much too early a socket timeout can fire. Clocks and timers can have a resolution of 16 ms.
-_EARLY_SECONDS = 0.05
-#: The messages of socket timeouts, in Python's own sockets and in those of gevent and eventlet.
-_SOCKET_TIMEOUT = re.compile(r"(.*The (read|write|handshake) operation )?timed out")
-
-
-def _is_network_error(error: BaseException, expires_at: float) -> bool:
-    """Return whether `error` is a failure of the connection, rather than an exception raised by the application.
-
-    `expires_at` is when the socket's timeout is due. A TimeoutError without an errno is not from the socket if it comes much
-    earlier, or if it has another message. The time alone is not enough, because a step that reads several times can take longer
-    than the socket's timeout.
-
-    An exception from the application must propagate unchanged. Celery, for example, raises one in a signal handler when a task
-    exceeds its time limit.
-    """
-    if isinstance(error, ReadTimeout):
-        return True
-    if isinstance(error, OSError) and error.errno is None and not isinstance(error, ssl.SSLError | http.client.HTTPException):
-        # Operating system errors have an errno, and this error has none. So it is only a network error if it is a socket timeout,
-        # whose class is always exactly TimeoutError.
-        is_due = monotonic_seconds() >= expires_at - _EARLY_SECONDS
-        return type(error) is TimeoutError and is_due and _SOCKET_TIMEOUT.fullmatch(str(error)) is not None
-    return isinstance(error, OSError | http.client.HTTPException)
 
 
 class _Response(http.client.HTTPResponse):
@@ -646,7 +514,7 @@ class _ResponseStream:
                 self._socket.sendall(b"".join(pieces))
             except (ssl.SSLError, ConnectionError) as error:
                 # If the node has sent a TLS alert, for example "certificate required", this read raises that more useful error.
-                if _is_network_error(error, inf):
+                if is_network_error(error, inf):
                     self._socket.recv(1)
                 raise
         with self._errors(lambda _: response_timeout(timeout_seconds), inf):
@@ -713,7 +581,7 @@ class _ResponseStream:
                 # http.client reports any ValueError as a malformed chunk, even one that the application raised in a signal
                 # handler. Re-raise the application's error.
                 raise cause from None
-            if not _is_network_error(error, expires_at):
+            if not is_network_error(error, expires_at):
                 raise
             if isinstance(error, TimeoutError):
                 raise kind(describe_timeout(timeout_seconds), has_timed_out=True) from error
@@ -724,35 +592,3 @@ class _ResponseStream:
             if isinstance(error, http.client.HTTPException):
                 raise kind(NOT_HTTP) from error
             raise (NotSent if is_refused_by_tls(error) else kind)(reason_of(error)) from error
-
-
-class _Latch:
-    """See `hraft.client.drivers.interface.Latch`.
-
-    Unlike `threading.Event`, it has no shared lock that a forked child could inherit while the lock is held.
-    """
-
-    def __init__(self) -> None:
-        self._is_set = False
-        self._waiting: list[threading.Lock] = []
-
-    def is_set(self) -> bool:
-        return self._is_set
-
-    def set(self) -> None:
-        self._is_set = True
-        for waiting in list(self._waiting):
-            try:
-                waiting.release()
-            except RuntimeError as error:  # Another thread has released the lock.
-                reraise_unless(error, "release")
-
-    async def wait(self, timeout_seconds: float) -> None:
-        waiting = threading.Lock()
-        waiting.acquire()
-        self._waiting.append(waiting)
-        try:
-            if not self._is_set and timeout_seconds > 0:
-                waiting.acquire(timeout=min(timeout_seconds, LONGEST_WAIT_SECONDS))
-        finally:
-            self._waiting.remove(waiting)

@@ -27,6 +27,8 @@ _CONTACT_SECONDS = 2.0
 
 
 class EndpointCheck:
+    """The check of one client's endpoints before its first write."""
+
     def __init__(self, scope: Scope, endpoints: EndpointList, exchanger: Exchanger, clusters: ClusterChoice) -> None:
         self._scope = scope
         self._driver = scope.driver

@@ -24,6 +24,8 @@ _UNCHECKED_LOGINS = ("logins_busy", "too_many_logins")
 
 
 class Exchanger:
+    """Sends single requests, and owns the client's credentials."""
+
     def __init__(self, timeouts: Timeouts, credentials: Credentials | None, probes: Probes, overload: OverloadRules) -> None:
         self.timeouts = timeouts
         self.credentials = credentials

@@ -44,6 +44,8 @@ _FEW_CALLS_COUNT = 6
 
 
 class CallInProgress(Protocol):
+    """What the rules need to know about a call."""
+
     request: Request
     scope: Scope
     started_at: float
@@ -51,6 +53,8 @@ class CallInProgress(Protocol):
 
 
 class OverloadRules:
+    """The state of the rules above for one client."""
+
     def __init__(self, probes: Probes, endpoints: EndpointList, calls: set[CallInProgress]) -> None:
         self._probes = probes
         self._endpoints = endpoints

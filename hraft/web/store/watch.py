@@ -19,7 +19,8 @@ from hraft.web.parameters import RANGE, Bytes, Choice, Flag, Number, Query, Quer
 from hraft.web.permissions import READER, Keys
 from hraft.web.plans import Call, Plan, check_caught_up
 from hraft.web.routing import Endpoint
-from hraft.web.store.watch_hub import Hub, StreamFormat, Watcher, WatchFilter
+from hraft.web.store.watch_hub import Hub, Watcher
+from hraft.web.store.watch_messages import StreamFormat, WatchFilter
 
 KEY: Final = Bytes("key", "one key")
 SINCE: Final = Number("since", "send all changes after this revision; default: from now on", code="bad_revision")

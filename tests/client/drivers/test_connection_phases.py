@@ -20,7 +20,7 @@ from twisted.internet import defer, reactor, tcp
 from twisted.internet.task import deferLater
 
 from hraft import AsyncioClient, BlockingClient, Closed, LockLost, LockTimeout, OutcomeUnknown, TwistedClient
-from hraft.client.drivers import blocking
+from hraft.client.drivers import blocking, network_errors
 from hraft.client.drivers.interface import OWN_CONNECTION, NoResponse, NotSent, ResponseLost
 from hraft.client.drivers.uwsgi import forbidding_threads
 from hraft.client.recipes import acquisition
@@ -379,6 +379,7 @@ def test_a_timeout_error_of_a_signal_handler_reaches_the_program_when_a_socket_t
 
     raised, real_seconds = TimeoutError("the program's own"), blocking.monotonic_seconds
     monkeypatch.setattr(blocking, "monotonic_seconds", seconds)
+    monkeypatch.setattr(network_errors, "monotonic_seconds", seconds)
     with BlockingClient(cacert=certificates.ca()) as client:
         interrupt_a_read(client, stall, raised)
 

@@ -491,7 +491,7 @@ def test_objects_that_were_created_before_a_fork(endpoint: str) -> None:
 
 LATE_THREAD = """
 import os, time
-from hraft.client.drivers.blocking import _start_thread
+from hraft.client.drivers.threads import start_thread
 
 class Last:
     def __del__(self, sleep=time.sleep):
@@ -500,7 +500,7 @@ class Last:
 last = Last()
 os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
 os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
-_start_thread(lambda: None, "late")
+start_thread(lambda: None, "late")
 """
 
 
@@ -514,7 +514,7 @@ def test_an_exit_directly_after_the_start_of_a_thread():
 LATE_FORK = """
 import faulthandler, os, threading, time
 from hraft.client.drivers import forks
-from hraft.client.drivers.blocking import _start_thread
+from hraft.client.drivers.threads import start_thread
 
 def fork_during_the_exit():
     with forks.delaying_exit():
@@ -523,7 +523,7 @@ def fork_during_the_exit():
             time.sleep(0.001)
         if os.fork() == 0:
             faulthandler.dump_traceback_later(20, exit=True)
-            _start_thread(lambda: None, "in the child")
+            start_thread(lambda: None, "in the child")
             os.write(1, b"started")
             os._exit(0)
 

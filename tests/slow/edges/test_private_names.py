@@ -166,7 +166,7 @@ SET_FROM_OUTSIDE = {("hraft/old_names.py", "_old_names")}
 #: `os._exit` and `_thread` are documented and stable, despite their underscores.
 DOCUMENTED = {
     ("hraft/operating_system/__init__.py", "_exit"),
-    ("hraft/client/drivers/blocking.py", "_thread"),
+    ("hraft/client/drivers/threads.py", "_thread"),
     ("hraft/client/drivers/forks.py", "_thread"),
 }
 

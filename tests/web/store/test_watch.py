@@ -11,7 +11,7 @@ from hraft.http.site import connections_count
 from hraft.kv.commands import Set
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
-from hraft.web.store.watch_hub import StreamFormat
+from hraft.web.store.watch_messages import StreamFormat
 from tests.support.watch_cases import WatchTestCase, unchunked
 from tests.support.watch_doubles import delete, messages, put, put_many, store, told
 from tests.support.web_doubles import SiteHarness, get

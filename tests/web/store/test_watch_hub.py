@@ -14,7 +14,8 @@ from hraft import limits
 from hraft.http.problems import Problem
 from hraft.kv.commands import Command, Compact, prefix_end
 from hraft.kv.history import Event
-from hraft.web.store.watch_hub import WATCH_ROUND_EVENTS_COUNT, WatchFilter
+from hraft.web.store.watch_hub import WATCH_ROUND_EVENTS_COUNT
+from hraft.web.store.watch_messages import WatchFilter
 from tests.support.watch_doubles import (
     ALL,
     FakeStream,

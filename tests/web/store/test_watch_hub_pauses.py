@@ -10,7 +10,7 @@ from hraft import limits
 from hraft.kv.commands import DeleteRange, Transaction
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
-from hraft.web.store.watch_hub import WatchFilter
+from hraft.web.store.watch_messages import WatchFilter
 from tests.support.watch_doubles import ALL, FakeStream, WatchHarness, change, delete, expected, messages, put, put_many, told
 
 

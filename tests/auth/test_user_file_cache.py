@@ -14,7 +14,7 @@ from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
 from twisted.logger import LogEvent, globalLogPublisher
 
-from hraft.auth.logins import USER_FILE_POLL_SECONDS, UserFileCache
+from hraft.auth.user_file_cache import USER_FILE_POLL_SECONDS, UserFileCache
 from hraft.auth.users import hash_token, line_of
 from hraft.errors import BadUserFile, LoginNeeded
 from hraft.kv.users import User
@@ -203,7 +203,7 @@ def test_the_file_must_belong_to_root_or_the_user_of_the_node(tmp_path: Path, lo
     with patch("os.geteuid", return_value=1000):
         assert [False, False, True] == [is_owned_by_other_user(owner) for owner in (0, 1000, 1001)]
     for is_his, count in ((False, 0), (True, 1)):
-        with patch("hraft.auth.logins.is_owned_by_other_user", return_value=is_his):
+        with patch("hraft.auth.user_file_cache.is_owned_by_other_user", return_value=is_his):
             Edited(tmp_path / "users", ADA)
         assert count == sum("another user" in event["log_format"] for event in logged)
 

@@ -1,0 +1,132 @@
+"""The filter of a watch, and the encoding of its messages."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from hraft.http.problems import Problem
+from hraft.kv.commands import is_within
+from hraft.kv.encoding import split
+from hraft.kv.history import Event
+from hraft.web.bodies import KeyDocument, RecordDocument, fill, record_document
+
+
+class StreamFormat(Enum):
+    """The format of messages: server-sent events (HTML standard, 9.2) or lines of JSON. The value is the Content-Type."""
+
+    EVENTS = b"text/event-stream"
+    LINES = b"application/x-ndjson"
+
+
+@dataclass(frozen=True, slots=True)
+class WatchFilter:
+    """Selects the changes that a watcher receives, and encodes the messages for the watcher.
+
+    The filter matches the keys in `[start, end)`, or only the key `start` if `end` is None. An empty `end` means that the range
+    has no upper bound. If `wants_previous` is true, each event includes the key's previous record.
+    """
+
+    start: bytes
+    end: bytes | None
+    wants_previous: bool = False
+    form: StreamFormat = StreamFormat.EVENTS
+
+    def sees(self, key: bytes) -> bool:
+        return is_within(key, self.start, self.end)
+
+    @property
+    def ends_without_leader(self) -> bool:
+        """Whether the watch ends when this node loses contact with the leader, so that the client resumes it on another node."""
+        return True
+
+    @property
+    def ends_if_unread(self) -> bool:
+        """Whether the watch ends when its client stops reading for too long.
+
+        If false, the watch stays open, and catches up later if the history still contains the missed changes.
+        """
+        return True
+
+    @property
+    def shares_outlet(self) -> bool:
+        """Whether the watch shares its connection with other watches. See `outlet` in `Hub.add`."""
+        return False
+
+    @property
+    def event_cache_key(self) -> Hashable:
+        """A cache key for encoded events: filters with the same `event_cache_key` encode each event to the same bytes."""
+        return self.wants_previous
+
+    def event(self, event: Event) -> bytes:
+        """Encode one event, for use in `change`. An empty result means that this watch omits the event."""
+        return event_text(event, self.wants_previous)
+
+    def begin(self, revision: int) -> bytes:
+        """Return the first message of a watch that starts after `revision`."""
+        return self.progress(revision)
+
+    def change(self, revision: int, events: Sequence[bytes]) -> bytes:
+        """Return the message for one revision. `events` are the revision's events, each encoded by the `event` method."""
+        fields = b'"revision":%d,"events":[%b]' % (revision, b",".join(events))
+        return self._message(b"change", b"id: %d\n" % revision, fields)
+
+    def progress(self, revision: int) -> bytes:
+        """Return a progress message, which reports that all changes up to `revision` have been sent."""
+        return self._message(b"progress", b"id: %d\n" % revision, b'"revision":%d' % revision)
+
+    def error(self, problem: Problem) -> bytes:
+        """Return the last message of a watch, with the reason for its end."""
+        body = problem.body(b"GET")
+        return self._message(b"error", b"", (body if self.form is StreamFormat.EVENTS else _untyped(body))[1:-1])
+
+    def _message(self, kind: bytes, id_line: bytes, fields: bytes) -> bytes:
+        """Return a message in this filter's format.
+
+        `fields` are the members of a JSON object, without the braces. They cannot break the line-based framing, because JSON
+        escapes line breaks.
+        """
+        if self.form is StreamFormat.EVENTS:
+            return b"%bevent: %b\ndata: {%b}\n\n" % (id_line, kind, fields)
+        return b'{"type":"%b",%b}\n' % (kind, fields)
+
+
+class _Put(RecordDocument, tag_field="type", tag="put", gc=False):
+    prev: RecordDocument | UnsetType | None = UNSET
+
+
+class _Delete(KeyDocument, tag_field="type", tag="delete", gc=False):
+    mod_revision: int = 0
+    prev: RecordDocument | UnsetType | None = UNSET
+
+
+def event_text(event: Event, wants_previous: bool) -> bytes:
+    """Encode an event as JSON."""
+    record, previous = event.record, event.previous
+    document: _Put | _Delete
+    if record is None:
+        document = _Delete(*split(event.key), event.revision)
+    else:
+        document = _Put(*split(event.key))
+        fill(document, record)
+    if wants_previous:
+        document.prev = None if previous is None else record_document(event.key, previous)
+    return _encode(document)
+
+
+def _untyped(body: bytes) -> bytes:
+    """Remove the `type` field, which is always about:blank, from a JSON error body.
+
+    In the JSON lines format, `type` is needed for the kind of message.
+    """
+    document = msgspec.json.decode(body, type=dict[str, object])
+    del document["type"]
+    return _encode(document)
+
+
+_encode: Final = msgspec.json.Encoder().encode
