@@ -57,10 +57,7 @@ class DoubleCaller:
     async def pause(self, seconds: float) -> None:
         self.now += seconds
 
-    def without_credentials(self):
-        return self
-
-    async def call_node(self, url: str, request: Request) -> Response:
+    async def call_node(self, url: str, request: Request, is_anonymous: bool = False) -> Response:
         if self.behind is None or (url, request.path) != (self.last_url, "/v1/status"):
             raise Unavailable(f"{url} does not answer")
         return Response(url, 200, body=json.dumps(next(self.behind)).encode())

@@ -137,15 +137,9 @@ class _Caller(DoubleCaller):
     def __init__(self, machines: Machines) -> None:
         super().__init__()
         self.machines = machines
-        self.credentials: object = "a token"
 
-    def without_credentials(self):
-        anonymous = _Caller(self.machines)
-        anonymous.credentials = None
-        return anonymous
-
-    async def call_node(self, url: str, request: Request) -> Response:
-        return self.machines.respond(url, request.path, self.credentials is not None)
+    async def call_node(self, url: str, request: Request, is_anonymous: bool = False) -> Response:
+        return self.machines.respond(url, request.path, not is_anonymous)
 
 
 def _cluster_document(view: ClusterView) -> dict[str, Any]:

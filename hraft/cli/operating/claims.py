@@ -21,7 +21,7 @@ async def claim_without_login(caller: Caller, url: str) -> ReportedClaim:
 
     Raises ClientError if the node does not respond or does not identify its cluster.
     """
-    claim = await _claim_from(caller.without_credentials(), url)
+    claim = await _claim_from(caller, url, is_anonymous=True)
     if claim is None:
         raise BadResponse(f"{url}: the response names no cluster")
     return claim
@@ -29,9 +29,9 @@ async def claim_without_login(caller: Caller, url: str) -> ReportedClaim:
 
 async def read_without_login(caller: Caller, url: str, path: str) -> bytes:
     """Request `path` from the node at `url` without sending credentials, and return the response body. Raises ClientError."""
-    return check_success(await caller.without_credentials().call_node(url, Request("GET", path))).body
+    return check_success(await caller.call_node(url, Request("GET", path), is_anonymous=True)).body
 
 
-async def _claim_from(caller: Caller, url: str) -> ReportedClaim | None:
-    response = await caller.call_node(url, Request("GET", "/v1/discovery"))
+async def _claim_from(caller: Caller, url: str, is_anonymous: bool = False) -> ReportedClaim | None:
+    response = await caller.call_node(url, Request("GET", "/v1/discovery"), is_anonymous)
     return read_claim(response.body, response.cluster)

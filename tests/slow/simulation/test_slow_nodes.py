@@ -19,7 +19,7 @@ class Scene:
 
     def __init__(self, fleet):
         self.fleet, self.paths = fleet, []
-        self.driver = Program(fleet, "one", has_lock=False).driver
+        self.driver = Program(fleet, "one", False, fleet.endpoints).driver
         self.client = SimulatedClient(self.driver, fleet.endpoints)
         self.node = next(node for node in fleet.world.up() if node is not fleet.world.leader())
         self.begin_with(self.node)
