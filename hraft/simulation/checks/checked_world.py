@@ -7,7 +7,7 @@ from collections.abc import Callable
 from hraft.raft.types import Save
 from hraft.simulation.checks.coverage_points import CoveragePoints
 from hraft.simulation.checks.disk_check import DiskChecks
-from hraft.simulation.checks.safety import MessageChecks, SafetyChecks, StaleAgeChecks, StaleReadChecks
+from hraft.simulation.checks.safety import LeaderLeaseChecks, MessageChecks, SafetyChecks, StaleAgeChecks, StaleReadChecks
 from hraft.simulation.machine.node import Application, Observer, SimulatedNode
 from hraft.simulation.machine.world import World
 from hraft.simulation.machine.world_config import WorldConfig
@@ -26,6 +26,8 @@ class CheckedWorld(World):
         self.pending_faults = PendingFaults()
         ages = StaleAgeChecks(self.clock, shape.election_timeout_seconds)
         self.observers += [self.marks, self.disks, self.messages, self.safety, StaleReadChecks(), ages, self.pending_faults]
+        if shape.can_read_by_lease:
+            self.observers.insert(0, LeaderLeaseChecks(self.nodes))
 
 
 class PendingFaults(Observer):

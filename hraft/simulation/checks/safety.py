@@ -521,6 +521,24 @@ def _fingerprint(state: RaftState) -> tuple[object, ...]:
     )
 
 
+class LeaderLeaseChecks(Observer):
+    """Checks that no majority is willing to vote while a leader relies on its lease. All clocks must run at the same speed."""
+
+    def __init__(self, nodes: dict[str, SimulatedNode]) -> None:
+        self._nodes = nodes
+
+    def after_event(self, node: SimulatedNode, event: DelayedCall) -> None:
+        if node.state.has_leader_contact:
+            return
+        running = [each for each in self._nodes.values() if each.instance is not None]
+        # A node with an empty log grants no votes.
+        willing = {each.state.node_id for each in running if not each.state.has_leader_contact and each.state.log.last_index}
+        for leader in running:
+            if leader.running.runtime.lease.is_valid() and is_majority(willing, leader.state.configuration.voters):
+                detail = f"{leader.node_id} relies on its lease, but {', '.join(sorted(willing))} may vote"
+                raise Violation("no leader can be elected while another one has a lease", detail)
+
+
 class StaleReadChecks(Observer):
     """Checks that a restarted node serves stale reads only after it has reapplied the entries that it had applied before.
 

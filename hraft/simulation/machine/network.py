@@ -63,6 +63,8 @@ class Network:
         self.is_reliable = False
         self._random = random
         self._cut: set[Link] = set()
+        #: The cut links whose nodes know that their connection is closed. On the other cut links, the peer merely goes silent.
+        self._closed: set[Link] = set()
         #: For each link that `clog` has blocked, the callbacks that deliver the messages held back on it.
         self._clogged: dict[Link, list[Callable[[], None]]] = {}
         #: The extra delay of each link, which is added to the usual random delay.
@@ -84,8 +86,16 @@ class Network:
         if not self.is_reliable:
             self._cut.update(links)
 
+    def close_connections(self, links: Iterable[Link]) -> None:
+        """Let the nodes notice those of these links that are cut in both directions, as if a firewall had sent a reset."""
+        self._closed.update((sender, to) for sender, to in links if self.is_cut(sender, to) and self.is_cut(to, sender))
+
+    def is_closed(self, sender: str, to: str) -> bool:
+        return (sender, to) in self._closed and (to, sender) in self._closed
+
     def restore_links(self, links: Iterable[Link]) -> None:
         self._cut.difference_update(links)
+        self._closed &= self._cut
 
     def isolate(self, node_id: str, others: Iterable[str]) -> None:
         """Cut the links between a node and the others, in both directions."""
@@ -137,6 +147,7 @@ class Network:
         self.widen(list(self._narrow))
         self._delays_seconds.clear()
         self._cut.clear()
+        self._closed.clear()
         for link in list(self._clogged):
             self.unclog(link)
 
@@ -246,7 +257,7 @@ class SimulatedTransport:
         self._suggested[peer] = address
 
     def is_connected(self, peer: str) -> bool:
-        return self.connection_to(peer) is not None
+        return self.connection_to(peer) is not None and not self._network.is_closed(self.node_id, peer)
 
     def send(self, envelope: Envelope) -> None:
         self._send(envelope)

@@ -175,6 +175,9 @@ def _change_links(world: CheckedWorld, name: str, change: Callable[[Link], None]
 
 def _cut(world: CheckedWorld, random: Random, links: list[Link], what: str) -> None:
     _cut_for(world, links, what, random.choice((0.5, 2.0, 10.0)) * random.uniform(0.5, 2.0))
+    if random.random() < 0.5:
+        world.trace.record("connections closed: %s", what)
+        world.network.close_connections(links)
 
 
 def _cut_for(world: CheckedWorld, links: list[Link], what: str, seconds: float) -> None:

@@ -297,6 +297,13 @@ BUGS = (
         "        if False:\n",
     ),
     bug(
+        "R11",
+        "a follower votes as soon as its connection to the leader closes",
+        "raft/election",
+        "    if has_timeout_passed:\n",
+        "    if True:\n",
+    ),
+    bug(
         "R9",
         "a follower answers linearizable reads without asking the leader",
         "node/runtime",
