@@ -66,7 +66,7 @@ nav:
       - Dashboard: dashboard.md
   - With other programs:
       - Application servers: application-servers.md
-      - Celery and rate limits: libraries.md
+      - OpenFeature, Celery and rate limits: libraries.md
       - Embedding in frameworks: hosting.md
       - Proxies: proxies.md
       - Containers: containers.md

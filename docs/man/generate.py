@@ -102,7 +102,10 @@ def _of_hraft() -> Iterator[str]:
 
 def _commands_in_markdown() -> Iterator[str]:
     for path, command in (("hraft", hraft_command), *_commands(hraft_command, "hraft")):
-        yield f"\n## {path}\n\n`{_usage(path, command)}`"
+        yield f"\n## {path}"
+        usage = _usage(path, command)
+        if usage != path:
+            yield f"\n`{usage}`"
         for text in filter(None, (command.help, command.epilog)):
             for paragraph in inspect.cleandoc(text).split("\n\n"):
                 lines = paragraph.removeprefix("\b\n")

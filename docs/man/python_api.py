@@ -16,6 +16,7 @@ import hraft.testing
 _TWINS = {
     **{f"Blocking{name}": name for name in ("JobRun", "Lease", "Lock", "Mirror", "TypedMirror", "Watch")},
     "BlockingElection": "LeaderElection",
+    "Mirror": "TypedMirror",
     "BlockingClient": "AsyncioClient",
     "TwistedClient": "AsyncioClient",
 }
@@ -80,7 +81,8 @@ def _of_members(name: str, kind: type) -> Iterator[str]:
     if twin := _TWINS.get(name):
         twins = _members(getattr(hraft, twin))
         shared = [key for key in members if key in twins and _arguments(members[key]) == _arguments(twins[key])]
-        yield f"\nAs in [{twin}](#{twin.lower()}): {', '.join(f'`{key}`' for key in shared)}."
+        listed = "all methods and properties" if len(shared) == len(twins) else ", ".join(f"`{key}`" for key in shared)
+        yield f"\nAs in [{twin}](#{twin.lower()}): {listed}."
         members = {key: member for key, member in members.items() if key not in shared}
     if kind is hraft.AsyncioClient:
         yield ""

@@ -1,4 +1,4 @@
-"""docs/errors.md has each alarm, and its codes and messages are those of the source."""
+"""docs/errors.md has each alarm, and its statuses and messages are those of the source."""
 
 from __future__ import annotations
 
@@ -6,14 +6,11 @@ import ast
 import re
 from functools import cache
 
-from hraft import errors
 from hraft.node.health import ADVICE
 from hraft.web import openapi
 from tests.support.paths import ROOT
 
 ALARMS, _, PAGE = (ROOT / "docs" / "errors.md").read_text("utf-8").partition("## Error messages")
-#: Functions whose argument at this position is an error code.
-CODE_PLACES = {"Problem": 1, "retry_later": 0}
 GAP = "…"
 
 
@@ -60,30 +57,9 @@ def phrases(page: str) -> list[str]:
 PHRASES = phrases(PAGE)
 
 
-def codes() -> set[str]:
-    """Return all error codes of the HTTP API."""
-    found = {kind.code for kind in errors.REQUEST_ERRORS} | {*openapi._STATUS_OF}
-    for _, node in sources():
-        place = CODE_PLACES.get(called(node))
-        if place is not None and isinstance(node, ast.Call) and len(node.args) > place:
-            argument = node.args[place]
-            found |= {argument.value} if isinstance(argument, ast.Constant) else set()
-        if isinstance(node, ast.keyword) and node.arg == "code" and isinstance(node.value, ast.Constant):
-            found.add(str(node.value.value))
-    return {code for code in found if isinstance(code, str)}
-
-
 def code_rows() -> list[list[str]]:
     """Return the rows about HTTP error codes."""
     return [row for row in rows() if re.fullmatch("(`[a-z_]+`(, )?)+", row[0])]
-
-
-def test_every_row_has_a_code_of_today() -> None:
-    """Clients log these codes, and operators search for them. A code whose message says everything needs no row."""
-    told = {code for row in code_rows() for code in re.findall("`([a-z_]+)`", row[0])}
-    assert set() == told - codes()
-    assert len(told) > 25
-    assert [] == [row for row in code_rows() if len(row) < 3 or not row[2]]
 
 
 def statuses() -> set[tuple[str, str]]:
@@ -125,7 +101,7 @@ def test_every_alert_is_named() -> None:
 
 
 def test_no_row_is_of_the_past() -> None:
-    """Phrases that no longer occur in hraft waste the reader's time. Codes are checked above."""
+    """Phrases that no longer occur in hraft waste the reader's time. tests/project/test_error_codes.py checks the codes."""
     texts = [sentence(node) for _, node in sources() if isinstance(node, ast.Constant | ast.JoinedStr)]
     everything = "\n".join(text.replace(GAP, "....") for text in texts)
     ours = [phrase for phrase in PHRASES if not re.fullmatch("[a-z_]+", phrase)]

@@ -1,4 +1,4 @@
-"""The table of private names in docs/private-names.md: it is complete, and the installed libraries still have each name.
+"""The table of private names in private_names.md: it is complete, and the installed libraries still have each name.
 
 After a failure with a new release of a library, adapt the module that the table names.
 """
@@ -47,7 +47,7 @@ class Row(NamedTuple):
 
 
 def table():
-    page = (ROOT / "docs" / "private-names.md").read_text("utf-8")
+    page = (ROOT / "tests" / "slow" / "edges" / "private_names.md").read_text("utf-8")
     lines = [line for line in page.splitlines() if line.startswith("|")][2:]
     return [Row(*re.fullmatch(r"\| `([\w.]+)\.(\w+)` \| `([\w/.]+)` \| \S.+ \|", line).groups()) for line in lines]
 

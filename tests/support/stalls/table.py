@@ -2,6 +2,9 @@
 
 A row names the numbers of `hraft.limits` that it covers. The other numbers are in WITHOUT_ROW, each with a reason.
 
+In each row, the longest event loop iteration must not exceed 50 ms, and the total work must grow linearly with the input. Rows in
+which 20,000 or 65,000 connections act at the same moment set their own bound, of up to 130 ms.
+
 A row gives a real node in memory the same input at two sizes, ten times apart. The test counts lines of Python and copied bytes
 instead of time, and the node's clock advances with that count. A failure names the busiest functions.
 `tests/slow/test_stalls.py` runs the rows with small inputs and a faster clock, and `tests/long/test_stalls.py` with larger
