@@ -54,6 +54,7 @@ TLS_QUEUE_SECONDS = TLS_HANDSHAKE_TIMEOUT_SECONDS * 0.7
 _HANDSHAKE = b"\x16"
 #: How much of OpenSSL's output is taken at a time. Twisted takes the output after each record, which has at most half this size.
 _RECORDS_BYTES = 2**15
+_FULL_RECORD_BYTES = 16 * 1024
 
 
 @cache
@@ -184,16 +185,17 @@ class SecuredConnection(BufferingTLSTransport):
         super().write(data)  # type: ignore[no-untyped-call]
 
     def _flushSendBIO(self) -> None:
-        """Pass OpenSSL's output to the socket. In two cases, it goes into the transport's buffer, which an abort discards.
+        """Pass OpenSSL's output to the socket. In three cases, it goes into the transport's buffer, which an abort discards.
 
         - Between the end of the handshake and `_settle`, the output can contain data for a server that `_settle` will reject.
         - The close alert of an aborted connection would make incomplete data look complete.
+        - Bulk data must fill that buffer, so that its producer is paused, and other work runs in between.
         """
         try:
             records = self.getHandle().bio_read(_RECORDS_BYTES)  # type: ignore[no-untyped-call]
         except SSL.WantReadError:
             return
-        if self.disconnecting or (self._is_handshake_done and not self._is_settled):
+        if self.disconnecting or (self._is_handshake_done and not self._is_settled) or len(records) >= _FULL_RECORD_BYTES:
             self.transport.write(records)
         else:
             send(self.transport, records)

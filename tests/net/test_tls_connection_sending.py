@@ -113,3 +113,11 @@ def test_data_is_sent_in_order_if_a_private_name_of_twisted_is_missing(ends):
     send(server.tls, b"second")
     run(client, server)
     assert b"first second" == client.inner.received
+
+
+def test_bulk_data_pauses_its_producer_although_the_socket_has_room(ends):
+    _, server = ends
+    server.tcp.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 200_000)
+    server.tls.registerProducer(producer := Mock(), True)
+    send(server.tls, b"x" * 100_000)
+    assert producer.pauseProducing.called
