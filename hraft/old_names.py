@@ -17,7 +17,7 @@ from typing import Any, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-_ROUTING = ("urls", "clusters", "timeouts", "endpoints", "outcomes", "caller")
+_ROUTING = ("urls", "clusters", "timeouts", "endpoints", "outcomes", "caller", "failures", "endpoint_check", "exchange")
 #: Removed modules that applications may still import, or that pickles may refer to. Each maps to the current modules in which its
 #: names are looked up. Names that are not found there are looked up in `hraft` itself.
 _MODULES: dict[str, tuple[str, ...]] = {

@@ -81,6 +81,7 @@ class ThreadLatch:
         self.block(timeout_seconds)
 
     def block(self, timeout_seconds: float) -> None:
+        """Like `wait`, for a caller that is not a coroutine."""
         waiting = threading.Lock()
         waiting.acquire()
         self._waiting.append(waiting)

@@ -107,7 +107,7 @@ class EndpointCheck:
         if self._has_compared_all_endpoints:
             return
         try:
-            first = await call(Request("GET", "/v1/cluster"), scope=scope)
+            first = await self._ask_for_members(call, scope)
         except ClientError:
             return
         members = self._with_members(first)
@@ -115,15 +115,24 @@ class EndpointCheck:
             if url in members or first.cluster is None:
                 continue
             # A node that is paused by a split brain is not ready. No client can read from that node.
-            other, seconds = None, CLIENT_TIMEOUT_SECONDS
-            with suppress(ClientError):  # A failure is not held against the node.
-                other = await self._exchanger.exchange(url, Request("GET", "/readyz"), seconds, seconds, self._scope)
+            other = await self._ask_quietly(url, "/readyz")
             if url != self._endpoints.in_order()[0]:
                 self._driver.close_idle_connections(url)
             if other is not None and other.status == 200 and other.cluster not in (None, first.cluster):
                 text = "%s and %s belong to different clusters, and a new client may read from either; correct the endpoints"
                 self._scope.log.write("warning", text, first.url, url)
                 return
+
+    async def _ask_for_members(self, call: Callable[..., Awaitable[Response]], scope: Scope) -> Response:
+        return await call(Request("GET", "/v1/cluster"), scope=scope)
+
+    async def _ask_quietly(self, url: str, path: str) -> Response | None:
+        """Send a read to one node, and return None if that fails. A failure is not held against the node."""
+        try:
+            seconds = CLIENT_TIMEOUT_SECONDS
+            return await self._exchanger.exchange(url, Request("GET", path), seconds, seconds, self._scope)
+        except ClientError:
+            return None
 
     async def _ask_for_cluster(self, url: str, deadline: float, scope: Scope, is_first: bool) -> Response:
         """Send a request whose response identifies the cluster of the node at `url`.

@@ -30,7 +30,7 @@ class Progress:
     waiting_since: float | None = None
     waiting_until = 0.0
 
-    def wait(self, since: float | None, until: float = 0.0) -> None:
+    def wait(self, since: float, until: float) -> None:
         self.waiting_since, self.waiting_until = since, until
 
     def note_late(self, url: str, seconds: float) -> None:
@@ -162,6 +162,7 @@ class Failures:
         return self._rounds_count > 0 and not self.has_unknown_outcome
 
     def final_error(self) -> ClientError:
+        """Return the error with which the call gives up."""
         call = f"{self._request.method} {self._request.path}"
         if self.has_unknown_outcome:
             last_error = self._older_cluster_error or self.last_error
