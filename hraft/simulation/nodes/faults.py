@@ -89,8 +89,9 @@ def partial_partition(world: CheckedWorld, random: Random) -> None:
 
 
 def flapping(world: CheckedWorld, random: Random) -> None:
-    """Cut and restore the links of one node several times a second."""
-    alone = random.choice(list(world.nodes))
+    """Cut and restore the links of one node several times a second. Often that node is the leader, whose connections close."""
+    leader = world.leader() if random.random() < 0.5 else None
+    alone = random.choice(list(world.nodes)) if leader is None else leader.node_id
     links = links_between([alone], [name for name in world.nodes if name != alone])
     end = world.clock.now + random.uniform(1.0, 10.0)
     world.trace.record("the links of %s flap", alone)
@@ -98,6 +99,8 @@ def flapping(world: CheckedWorld, random: Random) -> None:
     def down() -> None:
         if world.clock.now < end:
             world.network.cut_links(links)
+            if leader is not None:
+                world.network.close_connections(links)
             world.clock.schedule(_FLAP_SECONDS, None, up)
 
     def up() -> None:
