@@ -17,7 +17,7 @@ x-node: &node
   entrypoint: >-
     hraft serve --bootstrap-expect 3 --join node0:11000,node1:11000,node2:11000 --quota-mib 170
     --cert /etc/hraft/node.pem --key /etc/hraft/node-key.pem --cacert /etc/hraft/ca.pem
-    --auth file:/etc/hraft/users --join-auth /etc/hraft/admin.token --log-format json
+    --auth file:/etc/hraft/users --require-auth --join-auth /etc/hraft/admin.token --log-format json
   mem_limit: 1g
   restart: unless-stopped
   stop_grace_period: 30s

@@ -171,9 +171,9 @@ class Session:
 
     def outcome_of(self, body: Body, runner: Runner) -> Any:
         """Return the result of `body(client)`, or raise its exception."""
-        credentials = credentials_of(self.user, self.password_file, self.token_file)
-        self.credentials = credentials
-        return runner(self, credentials, body)
+        if self.credentials is None:  # A pipe can be read only once, and a person wants to type the password only once.
+            self.credentials = credentials_of(self.user, self.password_file, self.token_file)
+        return runner(self, self.credentials, body)
 
     def adopt(self, client: Client) -> None:
         """Store the client's `Caller` in `self.caller`, and turn off its log. Each runner calls this before the subcommand."""

@@ -170,7 +170,7 @@ def add(session: Session, file: str | None, name: str, role: Role, written: Any,
     if file is None:
         document = {"user": name, "role": role, "keys": _documents(rules)}
         _change_cluster(session, name, "added", "POST", "/v1/users", document, has_password=not no_password)
-        _print_access(User(name, role, rules=rules))
+        _print_access(session, User(name, role, rules=rules))
         return
     kept = None if no_password else hash_password(_new_password(name, session.password_file))
 
@@ -184,7 +184,7 @@ def add(session: Session, file: str | None, name: str, role: Role, written: Any,
     is_new = not os.path.exists(file)
     edit_users(file, change)
     session.printing.line(f"{file}: added {name}")
-    _print_access(User(name, role, rules=rules))
+    _print_access(session, User(name, role, rules=rules))
     if is_new:
         print_error(f"hraft: created the user file {file}")
 
@@ -217,9 +217,9 @@ def change(session: Session, file: str | None, name: str, role: Role, written: A
         _change(file, name, lambda user: with_role(user, role) if keeps_keys else replace(user, role=role, rules=rules))
         session.printing.line(f"{file}: changed {name}")
     if before is None:
-        _print_access(User(name, role, rules=rules))
+        _print_access(session, User(name, role, rules=rules))
         return
-    _print_access(with_role(before, role), was_admin=before.role == "admin")
+    _print_access(session, with_role(before, role), was_admin=before.role == "admin")
     if before.rules is not None:
         print_error(f"hraft: {name} is still limited to the same keys; change them with --read, --write or --all-keys")
 
@@ -314,7 +314,8 @@ def _create_token(session: Session, file: str | None, name: str) -> None:
     else:
         made = _create_token_in_file(file, name)
     session.printing.line(made)
-    print_error(f"hraft: the new token of {name} has the id {id_of_token(hash_token(made))}", is_red=False)
+    if not session.printing.is_json:
+        print_error(f"hraft: the new token of {name} has the id {id_of_token(hash_token(made))}", is_red=False)
 
 
 def _create_token_in_file(file: str, name: str) -> str:
@@ -486,6 +487,57 @@ def _password_field(password: bytes) -> dict[str, str]:
         return {"password": password.decode()}
     except UnicodeDecodeError:
         return {"password_base64": b64encode(password).decode()}
+
+
+def _documents(rules: Iterable[Rule] | None) -> list[dict[str, str]] | None:
+    """Return a user's access rules as the `keys` field of a request. None means access to all keys."""
+    return None if rules is None else [{"access": rule.access, **field("prefix", rule.prefix)} for rule in rules]
+
+
+# --- user files -------------------------------------------------------------------------------------
+
+
+def _change(file: str, name: str, change: Callable[[User], User | None]) -> None:
+    """Replace the user `name` in a user file with the result of `change(user)`. If the result is None, remove the user."""
+
+    def edited(found: dict[str, User]) -> None:
+        if name not in found:
+            raise BadUserFile(f"{file}: user {name!r} does not exist")
+        changed = change(found[name])
+        if changed is None:
+            del found[name]
+        else:
+            found[name] = changed
+
+    _find(file, name)
+    edit_users(file, edited)
+
+
+def _find(file: str, name: str) -> User:
+    user = read_users(file).get(name)
+    if user is None:
+        raise BadUserFile(f"{file}: user {name!r} does not exist")
+    return user
+
+
+def _new_password(name: str, password_file: str | None) -> bytes:
+    """Read a new password from `password_file`, or from a prompt or stdin if that is None. Raises BadUserFile."""
+    if password_file is None and sys.stdin.isatty():
+        prompted = click.prompt(f"Password for {name}", hide_input=True, confirmation_prompt=True, err=True)
+        password = visible(str(prompted), "the password")
+    else:
+        password = read_secret(password_file or "-", "--password-file")
+    if len(password) < _LEAST_CHARACTERS_COUNT:
+        raise BadUserFile(f"the password must have at least {_LEAST_CHARACTERS_COUNT} characters, not {len(password)}")
+    # Unprintable characters cause only a warning, because programs that read the password from the same file can still log in.
+    if not password.isprintable():
+        print_error("hraft: warning: the password has characters that cannot be typed, or is not UTF-8 text")
+    if is_in_quotes(password):
+        print_error("hraft: warning: the password is in quotation marks, which count as a part of it")
+    return password.encode("utf-8", "surrogateescape")
+
+
+# --- output -----------------------------------------------------------------------------------------
 
 
 def _documents(rules: Iterable[Rule] | None) -> list[dict[str, str]] | None:
