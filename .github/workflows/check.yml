@@ -3,7 +3,7 @@ name: check
 on:
   push:
   pull_request:
-  # Each Monday, the job `linux` runs the long tests.
+  # Each Monday, the job `linux` runs the long tests, and the tests with pre-releases of the dependencies.
   schedule:
     - cron: "17 3 * * 1"
 
@@ -30,6 +30,8 @@ jobs:
         run: .ci/run
       - if: github.event_name == 'schedule'
         run: .ci/run long
+      - if: ${{ github.event_name == 'schedule' && !cancelled() }}
+        run: .ci/run prerelease
 
   # Each command of the README gets a fresh machine.
   readme:

@@ -34,6 +34,9 @@ class Nodes:
             cluster.twist = ["sh", "-c", f'ulimit -v {memory_mib * 1024} && exec "$@"', "sh", *cluster.twist]
         self.all = cluster.start(3, *_OPTIONS)
         self.survivor, *self._others = self.all
+        if checkout is None:  # An earlier commit may not have the history.
+            reply = self.survivor.ask("PUT", "/v1/history?prefix=asyncio/")
+            assert reply.status == 200, reply
         self.urls = [f"http://127.0.0.1:{node.http_port}" for node in self.all]
         #: Since when all nodes run; infinite during a failure.
         self.healthy_since_seconds = time.monotonic()
