@@ -59,6 +59,11 @@ class DiallingTests(PeersTestCase):
         self.network.flush()
         self.assertEqual([message(3)], two.messages)
 
+    def test_an_address_that_equals_the_name_is_logged_once(self) -> None:
+        self.node.transport.set_peers({"n2:1": "n2:1"})
+        self.pauses(1.0)
+        self.assertIn("cannot reach n2:1, retrying", "".join(self.lines))
+
     @pytest.mark.scenario("N9")
     def test_n9_back_off_doubles_up_to_a_second(self) -> None:
         """Soon enough for a restart, seldom enough for a peer that is gone for a week; and one line in the log."""

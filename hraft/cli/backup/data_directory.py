@@ -41,11 +41,11 @@ class ReadOnlyFileSystem(LocalFileSystem):
 
 
 @contextmanager
-def held(directory: str, to_change: bool = False) -> Iterator[str]:
+def held(directory: str, to_change: bool = False, advice: str = "") -> Iterator[str]:
     """Lock an existing data directory, so that no node can use it, and yield its absolute path. Raises DirectoryUnusable.
 
     If the lock file is missing, no node is running. The file is then created only if `to_change` is true, which means that the
-    caller will write to the directory.
+    caller will write to the directory. `advice` is added to the error if a node is running.
     """
     path = os.path.abspath(os.path.expanduser(directory))
     if not os.path.isdir(path):
@@ -55,6 +55,8 @@ def held(directory: str, to_change: bool = False) -> Iterator[str]:
         lock = lock_directory(path, os.O_CREAT | os.O_RDWR if to_change else os.O_RDONLY)
     except FileNotFoundError:
         pass
+    except DirectoryUnusable as error:
+        raise DirectoryUnusable(f"{error}{advice}") from error
     except OSError as error:
         raise DirectoryUnusable(f"{path} cannot be used: {format_error(error)}") from error
     try:

@@ -13,6 +13,7 @@ from hraft.cli.printing import field, print_error, shown
 from hraft.cli.session import NO, Session, bytes_of, offline, pass_session
 from hraft.kv.commands import prefix_end
 from hraft.kv.records import Record
+from hraft.operating_system.shell import quote
 
 
 @click.group("log")
@@ -57,7 +58,7 @@ def cat(session: Session, directory: str, first_index: int | None, last_index: i
     """Print the log entries in DIRECTORY as JSON lines. Entries that a later leader has overwritten are omitted."""
     if first_index is not None and last_index is not None and first_index > last_index:
         raise click.UsageError(f"--from {first_index} is greater than --to {last_index}: use a lower --from")
-    with held(directory) as path:
+    with held(directory, advice=f"; to see the log of a running node, run `grep . {quote(directory)}/log/*.jsonl`") as path:
         contents = read_contents(path)
     for entry in contents.log.entries:
         if (first_index is None or first_index <= entry.index) and (last_index is None or entry.index <= last_index):

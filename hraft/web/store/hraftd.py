@@ -72,7 +72,12 @@ class KeyApi:
             check_headers(request, _SUPPORTED)
         if request.query:
             _check_parameters(request)
-        command = parse_pairs(request.body)
+        try:
+            command = parse_pairs(request.body)
+        except Problem as problem:
+            if key:
+                problem.detail += "; POST ignores the key in the path, so use PUT /v1/kv/NAME to set that key"
+            raise
         return DONE if command is None else Write(once(request, command), _done, is_forwarded=self._forward)
 
     @app.route("/key", methods=["DELETE"])
@@ -119,7 +124,7 @@ def _text(name: bytes) -> str:
     except UnicodeDecodeError as error:
         raise Problem(400, "bad_key", "the key is not valid UTF-8; use /v1/kv for binary keys") from error
     if not key:
-        raise Problem(400, "bad_key", "the key is missing from the path; use /key/NAME")
+        raise Problem(400, "bad_key", "the key is missing from the path; use /key/NAME, or GET /v1/kv to list the keys")
     return key
 
 

@@ -26,6 +26,7 @@ def test_refused_while_a_node_runs(made: Made) -> None:
     for command in ("verify", "cat", "stat", "replay"):
         result = run("log", command, made.path)
         assert (5, True) == (result.exit_code, "in use by another process" in result.stderr), command
+        assert ("cat" in command) == ("grep . " in result.stderr)
     node.close()
     assert 0 == run("log", "verify", made.path).exit_code
 

@@ -9,6 +9,8 @@ import shlex
 import subprocess
 import sys
 from functools import partial
+from glob import glob
+from pathlib import Path
 
 import pytest
 
@@ -20,7 +22,7 @@ from tests.support.requirements import needs_program
 pytestmark = pytest.mark.real_starts
 
 README = ROOT / "README.md"
-PROGRAM, SIMULATED_TEST = examples("../README.md")
+[PROGRAM] = examples("../README.md")
 CURL_AND_OUTPUT = re.compile(r"^    (curl .*?)(?: +# (.*))?$", re.MULTILINE)
 
 
@@ -67,9 +69,13 @@ def test_readme_with_curl(cluster: ProcessCluster) -> None:
         node.command = lambda options=defaults + options: [*cluster.twist, "hraft", *localised(options)]
         node.start().wait_until_started()
     commands = CURL_AND_OUTPUT.findall(text)
-    assert len(commands) == 4
+    assert len(commands) == 6
     for number, (command, shown) in enumerate(commands):
-        if number == 2:
+        if number == 4:
+            grep, line = re.search(r"^    (grep .*)\n    # (.*)", text, re.MULTILINE).groups()
+            [path] = glob(localised(grep)[-1])
+            entries = [json.loads(each) for each in Path(path).read_text("utf-8").splitlines() if each]
+            assert json.loads(line)["command"] in [entry.get("command") for entry in entries]
             nodes[0].kill()
         wait_until(partial(prints, command, shown), command)  # A person is slower than the followers.
     wait_until(lambda: any("its vote for term" in node.log() for node in nodes), "a vote is logged")
@@ -114,8 +120,10 @@ def test_the_home_page_of_the_site_has_the_program_of_the_readme():
     assert PROGRAM in (ROOT / "docs" / "index.md").read_text("utf-8")
 
 
-def test_the_test_of_the_readme_passes_and_crashes_the_leader_in_the_middle(hraft_cluster):
-    source = SIMULATED_TEST.replace("        cluster.crash(", "        assert not visits.done()\n        cluster.crash(")
+def test_the_test_of_the_manual_passes_and_crashes_the_leader_in_the_middle(hraft_cluster):
+    source = example("simulation.md", "visits").replace(
+        "        cluster.crash(", "        assert not visits.done()\n        cluster.crash("
+    )
     names = {}
     exec(source, names)
     [test] = [value for name, value in names.items() if name.startswith("test_")]

@@ -28,6 +28,16 @@ from tests.support.web_doubles import ApiTestCase, FakeApplied, FakeLeaderHint
 
 
 class WriteTests(ApiTestCase):
+    def test_a_guessed_request_names_the_right_one(self) -> None:
+        for method, path, status in (
+            ("POST", "/key/a", 400),
+            ("PUT", "/key/a", 405),
+            ("GET", "/key", 400),
+            ("GET", "/keys", 404),
+        ):
+            _, body = self.answered(self.request(method, path, data=b"" if method == "GET" else b"red"), status)
+            self.assertIn(b"/v1/kv", body)
+
     def test_a_write_is_answered_when_it_is_applied(self) -> None:
         """200 means committed and applied, and nothing less."""
         answer = self.request("POST", "/key", data=b'{"foo":"bar"}')
