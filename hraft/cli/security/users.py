@@ -540,73 +540,22 @@ def _new_password(name: str, password_file: str | None) -> bytes:
 # --- output -----------------------------------------------------------------------------------------
 
 
-def _documents(rules: Iterable[Rule] | None) -> list[dict[str, str]] | None:
-    """Return a user's access rules as the `keys` field of a request. None means access to all keys."""
-    return None if rules is None else [{"access": rule.access, **field("prefix", rule.prefix)} for rule in rules]
-
-
-# --- user files -------------------------------------------------------------------------------------
-
-
-def _change(file: str, name: str, change: Callable[[User], User | None]) -> None:
-    """Replace the user `name` in a user file with the result of `change(user)`. If the result is None, remove the user."""
-
-    def edited(found: dict[str, User]) -> None:
-        if name not in found:
-            raise BadUserFile(f"{file}: user {name!r} does not exist")
-        changed = change(found[name])
-        if changed is None:
-            del found[name]
-        else:
-            found[name] = changed
-
-    _find(file, name)
-    edit_users(file, edited)
-
-
-def _find(file: str, name: str) -> User:
-    user = read_users(file).get(name)
-    if user is None:
-        raise BadUserFile(f"{file}: user {name!r} does not exist")
-    return user
-
-
-def _new_password(name: str, password_file: str | None) -> bytes:
-    """Read a new password from `password_file`, or from a prompt or stdin if that is None. Raises BadUserFile."""
-    if password_file is None and sys.stdin.isatty():
-        prompted = click.prompt(f"Password for {name}", hide_input=True, confirmation_prompt=True, err=True)
-        password = visible(str(prompted), "the password")
-    else:
-        password = read_secret(password_file or "-", "--password-file")
-    if len(password) < _LEAST_CHARACTERS_COUNT:
-        raise BadUserFile(f"the password must have at least {_LEAST_CHARACTERS_COUNT} characters, not {len(password)}")
-    # Unprintable characters cause only a warning, because programs that read the password from the same file can still log in.
-    if not password.isprintable():
-        print_error("hraft: warning: the password has characters that cannot be typed, or is not UTF-8 text")
-    if is_in_quotes(password):
-        print_error("hraft: warning: the password is in quotation marks, which count as a part of it")
-    return password.encode("utf-8", "surrogateescape")
-
-
-# --- output -----------------------------------------------------------------------------------------
-
-
-def _print_access(user: User, was_admin: bool = False) -> None:
+def _print_access(session: Session, user: User, was_admin: bool = False) -> None:
     """Print a user's access to stderr, in the words of `hraft users list`. Warn if the access may not be what was meant."""
     name, role, keys, *_ = _row(_document(user))
     access = f"{name} has the role {role}; keys: {keys}"
     prefixes = [shown(rule.prefix) for rule in user.rules or ()]
     if was_admin:
-        print_error(f"hraft: warning: {access}. A former admin keeps access to all keys; limit it with --read or --write")
+        session.warn(f"{access}. A former admin keeps access to all keys; limit it with --read or --write")
     elif "" in prefixes:
-        print_error(f"hraft: warning: {access}. An empty prefix gives access to all keys")
-    else:
+        session.warn(f"{access}. An empty prefix gives access to all keys")
+    elif not session.printing.is_json:
         print_error(f"hraft: {access}", is_red=False)
     for prefix in dict.fromkeys(prefixes):
         if "*" in prefix:
-            print_error(f"hraft: warning: * is not a wildcard, so {prefix!r} matches only keys that contain it; omit the *")
+            session.warn(f"* is not a wildcard, so {prefix!r} matches only keys that contain it; omit the *")
         elif prefix[-1:].isalnum():
-            print_error(f"hraft: warning: the prefix {prefix!r} also matches keys such as '{prefix}2/a'; did you mean {prefix}/?")
+            session.warn(f"the prefix {prefix!r} also matches keys such as '{prefix}2/a'; did you mean {prefix}/?")
 
 
 def _document(user: User) -> dict[str, Any]:
