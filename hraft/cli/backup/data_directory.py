@@ -56,7 +56,7 @@ def held(directory: str, to_change: bool = False, advice: str = "") -> Iterator[
     except FileNotFoundError:
         pass
     except DirectoryUnusable as error:
-        raise DirectoryUnusable(f"{error}{advice}") from error
+        raise DirectoryUnusable(f"{error}{advice}") from error.__cause__
     except OSError as error:
         raise DirectoryUnusable(f"{path} cannot be used: {format_error(error)}") from error
     try:
