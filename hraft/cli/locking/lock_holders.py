@@ -95,6 +95,8 @@ def show_job(session: Session, job: str) -> None:
         session.printing.line("no period is done" if period is None else f"last completed period: {period}")
         session.printing.line("not running" if running is None else f"running: {_holder(running)}")
     if period is None and running is None:
+        if job.endswith("/once"):
+            session.warn("that may be the name of the job's lock; pass the name of the job, without /once")
         sys.exit(NO)
 
 

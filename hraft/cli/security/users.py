@@ -553,7 +553,7 @@ def _print_access(session: Session, user: User, was_admin: bool = False) -> None
         print_error(f"hraft: {access}", is_red=False)
     for prefix in dict.fromkeys(prefixes):
         if "*" in prefix:
-            session.warn(f"* is not a wildcard, so {prefix!r} matches only keys that contain it; omit the *")
+            session.warn(f"* is not a wildcard, so {prefix!r} matches only keys with that character; omit the *")
         elif prefix[-1:].isalnum():
             session.warn(f"the prefix {prefix!r} also matches keys such as '{prefix}2/a'; did you mean {prefix}/?")
 

@@ -125,3 +125,4 @@ def test_a_job_shows_its_last_period_and_who_runs_it(node):
         run(node, "once", "web/mail", "--show", is_json=True)[1]
     )
     assert 2 == run(node, "once", "--show", "web/mail", "--every", "1d")[0].exit_code
+    assert "without /once" in run(node, "once", "--show", "web/billing/once")[0].stderr

@@ -152,6 +152,17 @@ def test_a_prefix_without_a_slash_gets_a_warning(node):
     assert "no slash" in node.hraft("undo", "--prefix", "p/a", node.write("p/ab", "x"))[2]
 
 
+def test_a_key_that_is_created_just_before_the_write_keeps_its_value(node):
+    _, wrong = run_job(node, "p/a")()
+    node.before = {4: lambda: node.write("p/a", "new")}
+    assert (5, {"p/a": "new"}) == (node.hraft("undo", "p/a", wrong)[0], node.contents())
+
+
+def test_a_key_that_has_its_old_value_but_will_expire_is_not_back(node):
+    node.write("p/a", "x")
+    assert "has a lease" in refusal(node, "p/a", node.apply(Transaction((), (Put(b"p/a", b"x", lease=12),))))
+
+
 def test_two_counters_of_one_transaction_get_a_warning():
     node = HistoryNode(is_recorded=False)
     wrong = node.apply(Transaction((), (Increment(b"p/a", 1), Increment(b"p/b", 1))))
