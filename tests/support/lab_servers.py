@@ -65,6 +65,12 @@ IDS_IN_MEMORY = """if request_id and request_id in self.request_ids:
         if request_id and self.raft.role != "leader":
             return 503, ""
         peer = self.peers.get("""
+IDS_CHECKED_IN_WRITE = {
+    'if change.get("request") not in self.request_ids:': "if True:",
+    "write_id = uuid4().hex": """if request_id in self.request_ids:
+            return 200, ""
+        write_id = uuid4().hex""",
+}
 #: Each mistake has its change to the solved server, the number of the scenario that finds it, and words of the explanation.
 MISTAKES = {
     "answers before the commit": ({"await applied.addTimeout(WRITE_TIMEOUT_SECONDS, reactor)": "pass"}, 1, "after the commit"),
@@ -73,5 +79,7 @@ MISTAKES = {
     "keeps ids outside the log": ({"peer = self.peers.get(": IDS_IN_MEMORY, ', "request": request_id': ""}, 3, "from the log"),
     "keeps ids while it leads": ({'get("request"):': 'get("request") and self.raft.role == "leader":'}, 3, "from the log"),
     "forwards no id": ({"json.dumps([keys, request_id])": "json.dumps([keys])"}, 3, "must forward the request id"),
+    "checks ids before the commit": (IDS_CHECKED_IN_WRITE, 3, "in `apply_committed`"),
+    "deletes without an id": ({'{key: None}, request.getHeader("Request-Id")': "{key: None}"}, 3, "DELETE"),
     "forwards its reads": ({"server.write({})": "server.forward({})"}, 4, "forwards the empty change"),
 }

@@ -30,7 +30,8 @@ class Network:
         #: The node that dials each listening socket, the node that it wants to reach, and the offset of that port.
         self._routes: dict[socket.socket, tuple[int, int, int]] = {}
         self._changed = Condition()
-        self._cut_off: int | None = None
+        self.cut_off_node: int | None = None
+        self._is_awaiting_leader = False
         self._is_closed = False
         #: How many more bytes each node may receive on the connections that its peers have opened.
         self.allowed_bytes = dict.fromkeys(NODES, inf)
@@ -42,7 +43,18 @@ class Network:
 
     def cut_off(self, node: int) -> None:
         """Hold back all further messages from and to a node."""
-        self._cut_off = node
+        self.cut_off_node = node
+
+    def cut_off_next_leader(self) -> None:
+        """Cut off the first node that sends AppendEntries on a new connection, before that message arrives."""
+        self._is_awaiting_leader = True
+
+    def reconnect(self) -> None:
+        """End the cut-off, and deliver the messages that it has held back."""
+        with self._changed:
+            self._is_awaiting_leader = False
+            self.cut_off_node = None
+            self._changed.notify_all()
 
     def allow(self, node: int, size_bytes: float) -> None:
         """Let at most `size_bytes` more reach a node. The node still gets the responses to its own requests."""
@@ -81,9 +93,16 @@ class Network:
                     Thread(target=self._relay, args=(listener.accept()[0], *self._routes[listener]), daemon=True).start()
 
     def _relay(self, incoming: socket.socket, source: int, target: int, offset: int) -> None:
-        def wait_for_permission(size_bytes: int) -> None:
+        # An older connection can still have messages from a leader that has been killed.
+        is_new_connection = self._is_awaiting_leader
+
+        def wait_for_permission(data: bytes) -> None:
+            size_bytes = len(data)
             with self._changed:
-                while not self._is_closed and (self._cut_off in (source, target) or self.allowed_bytes[target] < size_bytes):
+                if self._is_awaiting_leader and is_new_connection and b"AppendEntries" in data:
+                    self._is_awaiting_leader = False
+                    self.cut_off(source)
+                while not self._is_closed and (self.cut_off_node in (source, target) or self.allowed_bytes[target] < size_bytes):
                     self._changed.wait()
                 self.allowed_bytes[target] -= size_bytes
 
@@ -95,12 +114,12 @@ class Network:
             responses.join()
 
 
-def _copy(source: socket.socket, target: socket.socket, before_sending: Callable[[int], None]) -> None:
+def _copy(source: socket.socket, target: socket.socket, before_sending: Callable[[bytes], None]) -> None:
     """Copy data until one of the connections ends, and then end the connection `target`."""
     with suppress(OSError):
         target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while data := source.recv(_CHUNK_BYTES):
-            before_sending(len(data))
+            before_sending(data)
             target.sendall(data)
     with suppress(OSError):
         target.shutdown(socket.SHUT_RDWR)

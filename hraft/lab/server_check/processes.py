@@ -49,7 +49,7 @@ class NoLeader(Failed):
 
 
 class Request(NamedTuple):
-    """A write of a key, or a read if `value` is None."""
+    """A write of a key, a read if `value` is None, or a deletion if `value` is empty."""
 
     key: str
     value: str | None = None
@@ -73,7 +73,12 @@ class Exchange(NamedTuple):
     def __str__(self) -> str:
         key, value, request_id = self.request
         header = f" -H 'Request-Id: {request_id}'" if request_id else ""
-        rest = f"/{key}" if value is None else f"{header} -d '{json.dumps({key: value})}'"
+        if value is None:
+            rest = f"/{key}"
+        elif value == "":
+            rest = f"/{key} -X DELETE{header}"
+        else:
+            rest = f"{header} -d '{json.dumps({key: value})}'"
         response = " ".join([str(self.status or "no response"), *self.text.split()])
         return f"curl localhost:{_MANUAL_PORT + self.node}/key{rest}    # {response:.120}"
 
@@ -83,6 +88,8 @@ class _Process:
 
     def __init__(self, command: list[str]) -> None:
         self.last_lines: deque[str] = deque(maxlen=_LAST_LINES_COUNT)
+        #: The last lines of the latest complete traceback.
+        self.traceback: list[str] = []
         self.state = (0, "follower")
         self.popen = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         self._reader = Thread(target=self._read, daemon=True)
@@ -90,11 +97,20 @@ class _Process:
 
     def _read(self) -> None:
         assert self.popen.stdout is not None
+        traceback: deque[str] = deque(maxlen=_LAST_LINES_COUNT)
         with self.popen.stdout as output:
             while line := output.readline(_LINE_BYTES).decode(errors="replace"):
                 self.last_lines.append(line.rstrip())
                 if match := re.search(r"n\d is a (leader|candidate|follower) in term (\d+)", line):
                     self.state = (int(match[2]), match[1])
+                if line.startswith("Traceback (most recent call last)"):
+                    traceback.append(line.rstrip())
+                elif traceback:
+                    traceback.append(line.rstrip())
+                    # The exception follows the indented frames. Twisted puts "--- <exception caught here> ---" between frames.
+                    if not line.startswith((" ", "---")):
+                        self.traceback = list(traceback)
+                        traceback.clear()
 
     def kill(self) -> None:
         self.popen.kill()
@@ -111,6 +127,8 @@ class Cluster:
         self.network = Network(stack)
         self._command = [sys.executable, "-u", server_path, raft_path]
         self._processes: dict[int, _Process] = {}
+        #: Each process with its node, including the killed processes, in the order of their starts.
+        self._started: list[tuple[int, _Process]] = []
         self.transcript: list[str] = []
 
     # --- Processes ---
@@ -120,6 +138,7 @@ class Cluster:
         for node in nodes:
             options = ["--port", str(self.network.base_ports[node]), "--dir", self._directory]
             self._processes[node] = _Process([*self._command, f"n{node}", *options])
+            self._started.append((node, self._processes[node]))
             self._stack.callback(self._processes[node].kill)
         self.wait_for(lambda: all(map(self._is_listening, nodes)), Failed("A node does not listen on its HTTP port."))
 
@@ -142,6 +161,14 @@ class Cluster:
         lines = list(self._processes[node].last_lines)
         return "\n    ".join([" Its last lines:", *lines]) if lines else " It has printed nothing."
 
+    def with_tracebacks(self, problem: str) -> str:
+        """Append the last traceback of each node to `problem`, unless the text already shows that exception."""
+        tracebacks = {node: process.traceback for node, process in self._started if process.traceback}
+        for node, lines in tracebacks.items():
+            if lines[-1] not in problem:
+                problem += "\n    ".join([f"\nThe last traceback of n{node} ends with:", *lines])
+        return problem
+
     def pause(self) -> None:
         time.sleep(_POLL_SECONDS)
         self.check_running()
@@ -163,13 +190,13 @@ class Cluster:
 
     def leader(self, other_than: int | None = None) -> int:
         """Wait for the leader of the highest term, and return its number. The node `other_than` is ignored."""
+        return self.wait_for(lambda: self.find_leader(other_than), NoLeader())
 
-        def find() -> int | None:
-            states = {node: process.state for node, process in self._processes.items() if node != other_than}
-            term, _ = max(states.values())
-            return next((node for node, state in states.items() if state == (term, "leader")), None)
-
-        return self.wait_for(find, NoLeader())
+    def find_leader(self, other_than: int | None = None) -> int | None:
+        """Return the leader of the highest term, or None if that term has no leader yet."""
+        states = {node: process.state for node, process in self._processes.items() if node != other_than}
+        term, _ = max(states.values())
+        return next((node for node, state in states.items() if state == (term, "leader")), None)
 
     def followers(self) -> list[int]:
         leader = self.leader()
@@ -185,6 +212,8 @@ class Cluster:
             with closing(http.client.HTTPConnection(HOST, port, timeout=_RESPONSE_SECONDS)) as connection:
                 if request.value is None:
                     connection.request("GET", f"/key/{request.key}")
+                elif request.value == "":
+                    connection.request("DELETE", f"/key/{request.key}", headers=headers)
                 else:
                     connection.request("POST", "/key", json.dumps({request.key: request.value}), headers)
                 response = connection.getresponse()

@@ -94,6 +94,36 @@ def retry(cluster: Cluster) -> None:
     cluster.note(f"n{old} is killed, and n{cluster.leader()} becomes the leader.")
     _write(cluster, alice)
     _expect(cluster, "owner", "bob", "Each node must take the request ids from the log, also while it is a follower.")
+    _retry_before_first_commit(cluster, alice, [node for node in NODES if node != old])
+    _retry_deletion(cluster)
+
+
+def _retry_before_first_commit(cluster: Cluster, alice: Request, survivors: list[int]) -> None:
+    """Retry at a restarted leader, which has the first attempt in its log, but has not applied that entry yet."""
+    for node in survivors:
+        cluster.kill(node)
+    cluster.network.cut_off_next_leader()
+    cluster.start(*survivors)
+    # The network cannot recognize the leader if the student has changed the message format.
+    leader = cluster.wait_for(lambda: cluster.network.cut_off_node or cluster.find_leader(), NoLeader())
+    cluster.note(f"The other two nodes restart. n{leader} becomes the leader, and is cut off before it commits an entry.")
+    # Any response is right. If the leader appends the retry, the other node cannot win an election without that entry.
+    cluster.show(cluster.send(leader, alice))
+    cluster.network.reconnect()
+    cluster.note(f"n{leader} is connected again.")
+    _write(cluster, Request("color", "red"))
+    problem = "A new leader may not have applied the first attempt yet, so check the request id in `apply_committed`."
+    _expect(cluster, "owner", "bob", problem)
+
+
+def _retry_deletion(cluster: Cluster) -> None:
+    cluster.transcript.clear()
+    cluster.note(f"n{cluster.leader()} is the leader.")
+    deletion = Request("owner", "", "alice-3")
+    _write(cluster, deletion)
+    _write(cluster, Request("owner", "bob", "bob-3"))
+    _write(cluster, deletion)
+    _expect(cluster, "owner", "bob", "A DELETE request is a write, too, so `Api.delete` must pass the request id.")
 
 
 def lagging_follower(cluster: Cluster) -> None:
@@ -171,5 +201,6 @@ def play(scenario: Scenario, server_path: str, raft_path: str) -> Report | None:
             scenario.run(cluster)
             cluster.check_running()
         except Failed as failure:
-            return Report(str(failure), cluster.transcript, is_basic=not has_worked or isinstance(failure, NoLeader))
+            problem = cluster.with_tracebacks(str(failure))
+            return Report(problem, cluster.transcript, is_basic=not has_worked or isinstance(failure, NoLeader))
     return None

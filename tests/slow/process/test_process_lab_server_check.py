@@ -32,6 +32,7 @@ def test_the_unchanged_copy_fails_all_four_scenarios():
     save(UNCHANGED)
     output = hraft(*CHECK, code=1)
     assert 4 == output.count("... failed.")
+    assert "traceback" not in output
     for words in ('/key/color    # 200 {"color":"red"}', "is not the leader", '# 200 {"owner":"alice"}', "outdated value"):
         assert words in output
 
@@ -48,6 +49,21 @@ def test_a_wrong_server_fails_its_scenario(mistake):
     replacements, number, words = MISTAKES[mistake]
     save(changed(SOLVED, replacements))
     assert words in play(SCENARIOS[number - 1], "server.py", "raft.py").problem
+
+
+@pytest.mark.parametrize(
+    ("replacements", "words"),
+    [
+        ({"self.write(*": "self.server.write(*"}, ["self.server.write(*", "no attribute 'server'"]),
+        ({'{"status": result[0], "text": result[1]}': "result"}, ["returned (200, '')"]),
+    ],
+    ids=["raises", "returns a tuple"],
+)
+def test_a_broken_responder_shows_the_traceback_of_the_leader(replacements, words):
+    save(changed(SOLVED, replacements))
+    problem = play(SCENARIOS[1], "server.py", "raft.py").problem
+    for expected in ("must forward a write", "The last traceback of n", *words):
+        assert expected in problem
 
 
 def test_a_node_that_crashes_shows_its_last_lines():
