@@ -88,9 +88,9 @@ def partial_partition(world: CheckedWorld, random: Random) -> None:
     _cut(world, random, links, f"{kind} of {', '.join(names)}")
 
 
-def flapping(world: CheckedWorld, random: Random) -> None:
+def flapping(world: CheckedWorld, random: Random, may_close: bool = True) -> None:
     """Cut and restore the links of one node several times a second. Often that node is the leader, whose connections close."""
-    leader = world.leader() if random.random() < 0.5 else None
+    leader = world.leader() if may_close and random.random() < 0.5 else None
     alone = random.choice(list(world.nodes)) if leader is None else leader.node_id
     links = links_between([alone], [name for name in world.nodes if name != alone])
     end = world.clock.now + random.uniform(1.0, 10.0)

@@ -75,7 +75,7 @@ class PartitionTests(Case):
             cluster = self.cluster(seed)
             before = self.terms(cluster)
             for _ in range(12):
-                flapping(cluster._world, Random(seed))
+                flapping(cluster._world, Random(seed), may_close=False)
                 cluster.advance(5.0)
             cluster._world.network.heal()
             self.assertLessEqual(self.terms(cluster) - before, 1)

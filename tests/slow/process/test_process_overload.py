@@ -36,7 +36,7 @@ async def test_a_lease_survives_the_loss_of_the_only_endpoint(cluster, tmp_path,
             assert 600 == (await client.renew(lease.id)).ttl_seconds
 
     monkeypatch.setattr("hraft.client.routing.scope.CLIENT_REFUSED_SECONDS", PATIENCE_SECONDS)
-    for module in ("caller", "probes"):
+    for module in ("overload", "clusters", "probes"):
         monkeypatch.setattr(f"hraft.client.routing.{module}.CLIENT_MEMBER_CHECK_SECONDS", PATIENCE_SECONDS)
     made, ca, overload = certificates.node("localhost"), certificates.ca(), tmp_path / "overload"
     cluster.context = ssl.create_default_context(cafile=ca)
