@@ -56,7 +56,7 @@ def test_an_undo_never_overwrites_a_change_that_it_was_not_given(seed, monkeypat
         return [each for each in found if each[2] != each[3]]
 
     if seed % 4 > 1:  # Write in parts.
-        monkeypatch.setattr("hraft.cli.store.history.undo.fits_into_transaction", lambda *_: False)
+        monkeypatch.setattr("hraft.cli.store.history.undo_writing.fits_into_transaction", lambda *_: False)
         monkeypatch.setattr("hraft.cli.store.bulk_write._KEYS_COUNT", 2)
     dice, node, foreign, undone_count = Random(seed), HistoryNode(seed % 2), set(), 0
     for _ in range(20):
