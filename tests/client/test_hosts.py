@@ -175,6 +175,7 @@ def run_program(program, folder, *arguments):
 def test_a_mirror_under_uwsgi(node, tmp_path, program):
     ended = run_program(UWSGI + program, tmp_path, node.url)
     assert 0 == ended.returncode, ended.stderr
+    assert "Exception ignored" not in ended.stderr
 
 
 def test_the_twentieth_open_mirror_of_a_prefix_causes_one_warning(node, client, caplog):

@@ -19,6 +19,7 @@ stays open until it is closed. `open_mirrors` warns when a process has 20 open m
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from copy import copy
 from functools import partial
@@ -173,12 +174,12 @@ class Scope:
 
         If this is called for several owners, the scope ends as soon as any one of them is collected.
         """
-        getpid = os.getpid  # The owner can be collected at exit, after the globals of this module were cleared.
-        process_id = getpid()
+        is_finalizing = sys.is_finalizing  # The owner can be collected at exit, after the globals of this module were cleared.
+        process_id = os.getpid()
 
         def owner_dropped(_: object) -> None:
             # `end` removes this callback, but the end of an ancestor does not. A closed client must schedule no more work.
-            if process_id == getpid() and self.reason is None:
+            if not is_finalizing() and process_id == os.getpid() and self.reason is None:
                 self.driver.call_from_finalizer(partial(self.end, DROPPED))
 
         self._owners += (ref(owner, owner_dropped),)

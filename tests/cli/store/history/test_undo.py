@@ -30,7 +30,7 @@ def refusal(node, *words):
 
 
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 30))])
-def test_an_undo_never_overwrites_a_change_that_it_was_not_given(seed, monkeypatch):
+def test_an_undo_never_overwrites_a_change_that_it_was_not_given(seed, monkeypatch, tmp_path):
     """The test oracle is the list of all events. Other writers, and a second undo, run between the requests of the command."""
 
     def write():
@@ -56,6 +56,7 @@ def test_an_undo_never_overwrites_a_change_that_it_was_not_given(seed, monkeypat
         return [each for each in found if each[2] != each[3]]
 
     if seed % 4 > 1:  # Write in parts.
+        monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
         monkeypatch.setattr("hraft.cli.store.history.undo_writing.fits_into_transaction", lambda *_: False)
         monkeypatch.setattr("hraft.cli.store.bulk_write._KEYS_COUNT", 2)
     dice, node, foreign, undone_count = Random(seed), HistoryNode(seed % 2), set(), 0
