@@ -95,7 +95,7 @@ def show_job(session: Session, job: str) -> None:
         session.printing.line("no period is done" if period is None else f"last completed period: {period}")
         session.printing.line("not running" if running is None else f"running: {_holder(running)}")
     if period is None and running is None:
-        if job.endswith("/once"):
+        if bytes_of(job).endswith(_JOB_SUFFIX):
             session.warn("that may be the name of the job's lock; pass the name of the job, without /once")
         sys.exit(NO)
 
