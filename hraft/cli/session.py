@@ -197,6 +197,10 @@ class Session:
             print_error(f"hraft: {printable(reason)}; {trying}")
         return None
 
+    def note(self, text: str) -> None:
+        """Print an explanation to stderr. With --json, the explanation is a JSON object."""
+        print_error(json.dumps({"note": text}) if self.printing.is_json else f"hraft: {text}", is_red=False)
+
     def warn(self, text: str) -> None:
         """Print a warning to stderr. With --json, the warning is a JSON object."""
         print_error(json.dumps({"warning": text}) if self.printing.is_json else f"hraft: warning: {text}")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from collections.abc import Callable, Iterable
 from typing import Any
 from urllib.parse import quote
@@ -31,7 +31,7 @@ from hraft.auth.users import (
     with_role,
     without_token,
 )
-from hraft.cli.printing import field, print_error, shown
+from hraft.cli.printing import field, field_bytes, shown
 from hraft.cli.session import NO, Session, bytes_of, offline, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import KeyNotFound, Refused
@@ -172,7 +172,7 @@ def add(session: Session, file: str | None, name: str, role: Role, written: Any,
         _change_cluster(session, name, "added", "POST", "/v1/users", document, has_password=not no_password)
         _print_access(session, User(name, role, rules=rules))
         return
-    kept = None if no_password else hash_password(_new_password(name, session.password_file))
+    kept = None if no_password else hash_password(_new_password(session, name, session.password_file))
 
     def change(found: dict[str, User]) -> None:
         if name in found:
@@ -186,7 +186,7 @@ def add(session: Session, file: str | None, name: str, role: Role, written: Any,
     session.printing.line(f"{file}: added {name}")
     _print_access(session, User(name, role, rules=rules))
     if is_new:
-        print_error(f"hraft: created the user file {file}")
+        session.note(f"created the user file {file}")
 
 
 @users.command("change")
@@ -221,7 +221,7 @@ def change(session: Session, file: str | None, name: str, role: Role, written: A
         return
     _print_access(session, with_role(before, role), was_admin=before.role == "admin")
     if before.rules is not None:
-        print_error(f"hraft: {name} is still limited to the same keys; change them with --read, --write or --all-keys")
+        session.note(f"{name} is still limited to the same keys; change them with --read, --write or --all-keys")
 
 
 @users.command("remove")
@@ -241,7 +241,7 @@ def remove(session: Session, file: str | None, name: str) -> None:
     _change(file, name, lambda user: None)
     session.printing.line(f"{file}: removed {name}")
     if admins == {name}:
-        print_error(f"hraft: {file}: {_NO_ADMIN}")
+        session.warn(f"{file}: {_NO_ADMIN}")
 
 
 @users.command("passwd")
@@ -258,7 +258,7 @@ def passwd(session: Session, file: str | None, name: str) -> None:
         _change_cluster(session, name, "changed the password of", "PATCH", _path(name), {}, has_password=True)
         return
     _find(file, name)
-    kept = hash_password(_new_password(name, session.password_file))
+    kept = hash_password(_new_password(session, name, session.password_file))
     _change(file, name, lambda user: replace(user, password=kept))
     session.printing.line(f"{file}: changed the password of {name}")
 
@@ -314,8 +314,7 @@ def _create_token(session: Session, file: str | None, name: str) -> None:
     else:
         made = _create_token_in_file(file, name)
     session.printing.line(made)
-    if not session.printing.is_json:
-        print_error(f"hraft: the new token of {name} has the id {id_of_token(hash_token(made))}", is_red=False)
+    session.note(f"the new token of {name} has the id {id_of_token(hash_token(made))}")
 
 
 def _create_token_in_file(file: str, name: str) -> str:
@@ -334,7 +333,7 @@ def _list_tokens(session: Session, file: str | None, name: str) -> None:
     if file is None:
         listed = session.run(lambda _: _send(session, "GET", f"{_path(name)}/tokens"))
         ids = listed["ids"]
-        _warn_of_file(name, listed)
+        _warn_of_file(session, name, listed)
     else:
         ids = map(id_of_token, _find(file, name).tokens)
     for each in ids:
@@ -403,7 +402,7 @@ def import_users(session: Session, file: str) -> None:
     known = session.run(body)
     different = [name for name, user_hash in known.items() if user_hash != hash_of({name: found[name]})]
     for name in different:
-        print_error(f"hraft: the cluster already has a different user named {name}, which was left unchanged")
+        session.warn(f"the cluster already has a different user named {name}, which was left unchanged")
     sys.exit(NO if different else 0)
 
 
@@ -462,23 +461,22 @@ def _change_cluster(
         # Users change their own password through /v1/user/password, because only an admin may change a password through
         # /v1/users/NAME.
         is_own = method == "PATCH" and (await _send(session, "GET", "/v1/user"))["user"] == name
-        password = _password_field(_new_password(name, None))
+        password = _password_field(_new_password(session, name, None))
         if is_own:
             return await _send(session, "PUT", "/v1/user/password", password)
         return await _send(session, method, path, {**(document or {}), **password})
 
     changed = session.run(body)
     session.printing.line(f"{done} {name}")
-    _warn_of_file(name, changed)
+    _warn_of_file(session, name, changed)
     if not changed["has_admin"]:
-        print_error(f"hraft: {_NO_ADMIN}")
+        session.warn(_NO_ADMIN)
 
 
-def _warn_of_file(name: str, response: dict[str, Any]) -> None:
+def _warn_of_file(session: Session, name: str, response: dict[str, Any]) -> None:
     if response["is_in_file"]:
-        print_error(
-            f"hraft: a node's user file also has a user {name}, which takes precedence on that node: "
-            "see `hraft users remove --help`"
+        session.warn(
+            f"a node's user file also has a user {name}, which takes precedence on that node: see `hraft users remove --help`"
         )
 
 
@@ -520,7 +518,7 @@ def _find(file: str, name: str) -> User:
     return user
 
 
-def _new_password(name: str, password_file: str | None) -> bytes:
+def _new_password(session: Session, name: str, password_file: str | None) -> bytes:
     """Read a new password from `password_file`, or from a prompt or stdin if that is None. Raises BadUserFile."""
     if password_file is None and sys.stdin.isatty():
         prompted = click.prompt(f"Password for {name}", hide_input=True, confirmation_prompt=True, err=True)
@@ -531,9 +529,9 @@ def _new_password(name: str, password_file: str | None) -> bytes:
         raise BadUserFile(f"the password must have at least {_LEAST_CHARACTERS_COUNT} characters, not {len(password)}")
     # Unprintable characters cause only a warning, because programs that read the password from the same file can still log in.
     if not password.isprintable():
-        print_error("hraft: warning: the password has characters that cannot be typed, or is not UTF-8 text")
+        session.warn("the password has characters that cannot be typed, or is not UTF-8 text")
     if is_in_quotes(password):
-        print_error("hraft: warning: the password is in quotation marks, which count as a part of it")
+        session.warn("the password is in quotation marks, which count as a part of it")
     return password.encode("utf-8", "surrogateescape")
 
 
@@ -549,8 +547,8 @@ def _print_access(session: Session, user: User, was_admin: bool = False) -> None
         session.warn(f"{access}. A former admin keeps access to all keys; limit it with --read or --write")
     elif "" in prefixes:
         session.warn(f"{access}. An empty prefix gives access to all keys")
-    elif not session.printing.is_json:
-        print_error(f"hraft: {access}", is_red=False)
+    else:
+        session.note(access)
     for prefix in dict.fromkeys(prefixes):
         if "*" in prefix:
             session.warn(f"* is not a wildcard, so {prefix!r} matches only keys with that character; omit the *")
@@ -571,12 +569,8 @@ def _listed(found: dict[str, Any]) -> dict[str, Any]:
 
 
 def _user_of(found: dict[str, Any]) -> User:
-    rules = None if found["keys"] is None else tuple(Rule(_prefix_of(each), each["access"]) for each in found["keys"])
+    rules = None if found["keys"] is None else tuple(Rule(field_bytes(each, "prefix"), each["access"]) for each in found["keys"])
     return User(found["user"], found["role"], rules=rules)
-
-
-def _prefix_of(rule: dict[str, str]) -> bytes:
-    return rule["prefix"].encode() if "prefix" in rule else b64decode(rule["prefix_base64"])
 
 
 def _row(document: dict[str, Any]) -> tuple[str, ...]:

@@ -6,6 +6,7 @@ No secret is passed on a command line, or printed unless the user asks for it.
 from __future__ import annotations
 
 import io
+import json
 import os
 import re
 from contextlib import redirect_stderr
@@ -396,6 +397,22 @@ def test_the_resulting_access_is_printed_with_a_warning_if_it_may_be_a_slip(file
         assert f"ann has the role {access}" in result.stderr
         assert bool(warning) == ("warning" in result.stderr)
         assert (warning or "") in result.stderr
+
+
+def test_with_json_the_notes_and_warnings_are_objects(file):
+    def messages(*words, stdin=""):
+        result = CliRunner().invoke(main, ["--json", "users", *words], input=stdin)
+        assert 0 == result.exit_code, result.output
+        return [json.loads(line) for line in result.stderr.splitlines()]
+
+    quotes, access, created = messages("add", file, "ann", "--role", "admin", stdin='"sesame street"\n')
+    assert "quotation marks" in quotes["warning"]
+    assert {"note": "ann has the role admin; keys: all"} == access
+    assert file in created["note"]
+    [token] = messages("token", file, "ann")
+    assert token["note"].endswith(run("token", file, "ann", "--list").strip())
+    [removal] = messages("remove", file, "ann")
+    assert "no user is an admin" in removal["warning"]
 
 
 def test_the_id_of_a_new_token_is_printed_and_nodes_log_each_change_without_secrets():

@@ -10,7 +10,7 @@ from hraft import limits
 from hraft.cli.printing import shown
 from hraft.cli.session import NO, Session, bytes_of, pass_session
 from hraft.cli.store.hints import hint_at_prefix
-from hraft.cli.store.history.listing import list_changes, note, shown_time
+from hraft.cli.store.history.listing import list_changes, shown_time
 from hraft.cli.store.history.reading import PATH, Selection, naming_old_node, read_page
 from hraft.client.client import Client
 from hraft.client.errors import OutcomeUnknown, Unavailable
@@ -75,9 +75,9 @@ def _list_prefixes(session: Session) -> None:
         ]
         session.printing.table(("PREFIX", "FROM REVISION", "OLDEST CHANGE"), rows)
     else:
-        note(session, "no prefix that you may read is recorded; an admin runs: hraft history --prefix PREFIX --enable")
-    note(session, f"outside recorded prefixes, the history reaches back to revision {page['since_revision'] + 1}")
-    note(session, "to list changes, run `hraft history KEY` or `hraft history --prefix PREFIX`")
+        session.note("no prefix that you may read is recorded; an admin runs: hraft history --prefix PREFIX --enable")
+    session.note(f"outside recorded prefixes, the history reaches back to revision {page['since_revision'] + 1}")
+    session.note("to list changes, run `hraft history KEY` or `hraft history --prefix PREFIX`")
 
 
 def _enable(session: Session, prefix: str) -> None:
@@ -95,7 +95,7 @@ def _enable(session: Session, prefix: str) -> None:
         session.printing.document({"prefix": prefix, "enabled": True})
     else:
         session.printing.line(f"recording the last {limits.JOURNAL_CHANGES_COUNT} changes of each key below {prefix!r}")
-    note(session, "a downgrade of this cluster to hraft 0.9 is no longer possible")
+    session.note("a downgrade of this cluster to hraft 0.9 is no longer possible")
 
 
 def _erase(session: Session, prefix: str, is_agreed: bool) -> None:
@@ -109,7 +109,7 @@ def _erase(session: Session, prefix: str, is_agreed: bool) -> None:
         session.printing.document({"prefix": prefix, "enabled": False})
     else:
         session.printing.line(f"erased the recorded changes of {prefix!r}")
-    note(session, "recent values can still be read from the watch history, so rotate a secret that was stored by mistake")
+    session.note("recent values can still be read from the watch history, so rotate a secret that was stored by mistake")
 
 
 async def _write(session: Session, client: Client, method: str, prefix: str) -> None:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from datetime import datetime, timezone
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
 from hraft import limits
-from hraft.cli.printing import counted, print_error, shown
+from hraft.cli.printing import counted, shown
 from hraft.cli.session import Session
 from hraft.cli.store.history.reading import PastChange, PastChanges, Selection, read_changes
 from hraft.client.client import Client
@@ -39,36 +38,29 @@ async def list_changes(session: Session, client: Client, selection: Selection, l
     elif lines:
         session.printing.table(("REVISION", "TIME", "USER", "KEY", "OLD", "NEW"), map(_row, lines), keeps_columns=True)
     if len(changes) > len(lines):
-        note(session, "to list each key of a large revision, pass --json, or use `hraft undo --dry-run`")
+        session.note("to list each key of a large revision, pass --json, or use `hraft undo --dry-run`")
     if len(all_lines) > limit:
-        note(session, "there are older changes; `hraft history` lists more of them with a higher --limit")
+        session.note("there are older changes; `hraft history` lists more of them with a higher --limit")
     _note_reach(session, selection, past, changes)
     return changes
 
 
-def note(session: Session, text: str) -> None:
-    """Print an explanation to stderr. With --json, the explanation is a JSON object."""
-    print_error(json.dumps({"note": text}) if session.printing.is_json else f"hraft: {text}", is_red=False)
-
-
 def _note_reach(session: Session, selection: Selection, past: PastChanges, changes: list[PastChange]) -> None:
     reach = f"the history reaches back to revision {past.since_revision + 1}"
-    note(session, reach if changes else f"no changes were found; {reach}, and leaves out keys that expire")
+    session.note(reach if changes else f"no changes were found; {reach}, and leaves out keys that expire")
     if limited := [change for change in changes if change.is_at_limit]:
-        note(
-            session,
+        session.note(
             f"only the last {limits.JOURNAL_CHANGES_COUNT} changes of each key are recorded, so older changes may be missing, "
             f"such as those of {shown(limited[0].key)} before revision {limited[0].revision}",
         )
     if not any(selection.name.startswith(journal["prefix"].encode()) for journal in past.journals):
         folder, slash, _ = selection.name.partition(b"/")
         prefix = quote(shown(folder + slash)) if folder and slash and not past.journals else "PREFIX"
-        note(
-            session,
+        session.note(
             f"to record users and times, and to keep changes longer, an admin runs: hraft history --prefix {prefix} --enable",
         )
     elif not all(change.is_from_journal for change in changes):
-        note(session, "a change has no user and time if it is from before --enable, or exceeds the limits of the recording")
+        session.note("a change has no user and time if it is from before --enable, or exceeds the limits of the recording")
 
 
 def _folded(changes: list[PastChange]) -> list[list[PastChange]]:

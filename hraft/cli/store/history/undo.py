@@ -12,7 +12,7 @@ from hraft.cli.printing import counted, field, shown
 from hraft.cli.session import USAGE, Session, bytes_of, pass_session
 from hraft.cli.store.bulk_write import check_permissions
 from hraft.cli.store.hints import hint_at_prefix
-from hraft.cli.store.history.listing import list_changes, note, shown_values
+from hraft.cli.store.history.listing import list_changes, shown_values
 from hraft.cli.store.history.reading import Selection, read_changes
 from hraft.cli.store.history.undo_plan import UndoPlan, UndoRefused, plan_undo
 from hraft.cli.store.history.undo_writing import write_reversals
@@ -62,12 +62,12 @@ def _suggest(session: Session, selection: Selection, name: str) -> None:
     changes = session.run(lambda client: list_changes(session, client, selection, _SHOWN_COUNT))
     if not changes:
         hint_at_prefix(session, name, "undo --prefix", is_key=not selection.is_prefix)
-        note(session, "nothing was written; pass a KEY or a --prefix, and then a revision")
+        session.note("nothing was written; pass a KEY or a --prefix, and then a revision")
         return
     newest = [change for change in changes if change.revision == changes[0].revision]
     if len(newest) == 1:
         selection = Selection(newest[0].key, is_prefix=False)
-    note(session, f"nothing was written; to undo the newest change: {selection.undo_command(session, [newest[0].revision])}")
+    session.note(f"nothing was written; to undo the newest change: {selection.undo_command(session, [newest[0].revision])}")
 
 
 async def _undo(
