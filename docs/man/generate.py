@@ -128,6 +128,8 @@ def _usage(path: str, command: click.Command) -> str:
 
 
 def _argument(argument: click.Argument) -> str:
+    if argument.metavar:
+        return argument.metavar
     name = "|".join(argument.type.choices) if isinstance(argument.type, click.Choice) else (argument.name or "").upper()
     name += "..." if argument.nargs != 1 else ""
     return name if argument.required else f"[{name}]"
