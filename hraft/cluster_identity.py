@@ -105,14 +105,10 @@ class _Discovery(msgspec.Struct):
     claim: ReportedClaim | None = None
 
 
-#: Created at import, because msgspec before 0.23 can crash if two threads use a type for the first time together.
-_discovery_decoder = msgspec.json.Decoder(_Discovery)
-
-
 def read_claim(body: bytes, cluster: str | None) -> ReportedClaim | None:
     """Parse a response of /v1/discovery, whose header X-Hraft-Cluster is `cluster`. Return None if it identifies no cluster."""
     try:
-        document = _discovery_decoder.decode(body)
+        document = msgspec.json.decode(body, type=_Discovery)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         document = _Discovery()
     if document.claim is not None:

@@ -181,12 +181,6 @@ class _Cluster(msgspec.Struct):
     members: list[_Node] = []
 
 
-# Prepare all types now. msgspec before 0.23 can crash the process if two threads use a type for the first time together.
-msgspec.json.Decoder(
-    tuple[_Record, _Remaining, _Put, _Deleted, _Page, _Txn, _Lease, _Leases, _Holders, _Session, _Message, _Cluster]
-)
-
-
 def _read(kind: type[T], body: bytes) -> T:
     try:
         return msgspec.json.decode(body, type=kind)
