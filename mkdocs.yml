@@ -67,10 +67,8 @@ nav:
   - With other programs:
       - Application servers: application-servers.md
       - OpenFeature, Celery and rate limits: libraries.md
-      - Embedding in frameworks: hosting.md
       - Proxies: proxies.md
-      - Containers: containers.md
-      - Kubernetes: kubernetes.md
+      - Containers and Kubernetes: kubernetes.md
       - etcd clients: etcd.md
       - Patroni: patroni.md
   - Reference:

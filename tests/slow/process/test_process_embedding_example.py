@@ -12,12 +12,13 @@ from typing import Any
 from unittest import TestCase
 
 from hraft.testing import Cluster, NodeProcess
-from tests.support.client_examples import example, examples
+from tests.support.client_examples import example
 from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs" / "embedding.md"
-APPLICATION, COUNTER = examples("embedding.md")
-IN_A_THREAD = example("hosting.md", "blockingCallFromThread")
+APPLICATION = example("embedding.md", "class Tally")
+COUNTER = example("embedding.md", "class Counter")
+IN_A_THREAD = example("embedding.md", "blockingCallFromThread")
 TEST_WITH_A_NODE = example("simulation.md", "hraft_node")
 
 

@@ -1,4 +1,4 @@
-"""The application of docs/hosting.md that has the API below /store, with each kind of client."""
+"""The application of docs/embedding.md that has the API below /store, with each kind of client."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.dashboard_steps import try_keys
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster, wait_until
 
-APPLICATION = example("hosting.md", "putChild")
+APPLICATION = example("embedding.md", "putChild")
 
 
 class ShopNode(Node):
