@@ -86,6 +86,7 @@ class MirroredStore:
         with pytest.MonkeyPatch.context() as patch:
             patch.setitem(sys.modules, "program", SimpleNamespace(Settings=model))
             patch.setattr(sys, "path", list(sys.path))
+            patch.setattr(self.client._caller.log, "is_enabled", False)  # The real command turns its client's log off, too.
             words = "import", "-", "--prefix", PREFIX, "--format", kind, *options
             result, _ = run(self.client, *words, stdin=text.encode(), is_json=True)
         self.cluster.advance(0)
