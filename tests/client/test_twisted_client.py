@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import socket
+import ssl
 
+import pytest
 from pytest_twisted import ensureDeferred
 from treq.client import HTTPClient
 from treq.testing import StubTreq
+from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.internet.threads import deferToThread
@@ -16,7 +19,9 @@ from twisted.web.server import Request
 
 from hraft import TwistedClient
 from hraft.client.errors import Closed, OutcomeUnknown
+from tests.support import certificates
 from tests.support.fake_cluster import FakeCluster, RequestBody
+from tests.support.processes import PATIENCE_SECONDS
 
 #: Larger than the unread data for which a response is paused.
 LARGE = "x" * 3_000_000
@@ -82,6 +87,33 @@ async def test_closed_during_calls() -> None:
                 raise AssertionError(f"{kind.__name__} was not raised")
         for connection in accepted:
             connection.close()
+
+
+@pytest.mark.parametrize("ending", ["open watch", "closed watch", "dropped idle connection", "last response"])
+@ensureDeferred
+async def test_close_leaves_nothing_in_the_reactor_if_the_node_is_slow_to_end_tls(ending):
+    """trial fails a test that leaves a socket or a timer. This server responds once, and never sends its TLS close alert."""
+    header = {"dropped idle connection": b"Content-Length: 0", "last response": b"Content-Length: 0\r\nConnection: close"}
+    files, context = certificates.node("127.0.0.1"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.certificate, files.key)
+
+    def respond():
+        connection, _ = server.accept()
+        connection.recv(10_000)
+        connection.sendall(b"HTTP/1.1 200 OK\r\n%s\r\n\r\n" % header.get(ending, b"Transfer-Encoding: chunked"))
+        return connection
+
+    with context.wrap_socket(socket.create_server(("127.0.0.1", 0)), server_side=True) as server:
+        url, before = f"https://127.0.0.1:{server.getsockname()[1]}", {*reactor.getReaders(), *reactor.getDelayedCalls()}
+        client = TwistedClient(url, cacert=certificates.ca())
+        driver, accepted = client._caller.driver, deferToThread(respond)
+        stream = await driver.send("GET", url, {}, None, PATIENCE_SECONDS)
+        with await accepted:
+            if ending == "closed watch":
+                stream.close()
+            driver.close_idle_connections(url)
+            await client.close()
+            assert set() == {*reactor.getReaders(), *reactor.getDelayedCalls()} - before
 
 
 def test_a_program_with_a_stub_needs_no_clock_that_advances():

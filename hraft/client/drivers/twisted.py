@@ -58,7 +58,7 @@ from hraft.errors import HandshakeFailed
 from hraft.net.certificates import CertificateFiles
 from hraft.net.sockets import host_endpoint
 from hraft.net.tls import LiveCertificates, explain_error, is_refusal
-from hraft.net.tls_connection import SecuredEndpoint
+from hraft.net.tls_connection import SecuredConnection, SecuredEndpoint
 from hraft.net.urgent_connections import URGENT_PROTOCOLS
 
 T = TypeVar("T")
@@ -82,18 +82,33 @@ class _Pool(web.HTTPConnectionPool):
     #: Whether the next request is urgent (see `Driver.send`).
     is_urgent = False
 
+    def __init__(self, reactor: Any) -> None:
+        super().__init__(reactor, persistent=True)  # type: ignore[no-untyped-call]
+        self._tls_connections: WeakSet[SecuredConnection] = WeakSet()
+
     def getConnection(self, key: object, endpoint: IStreamClientEndpoint) -> Any:
         key = (key, OWN_CONNECTION) if self.is_bypassed else key
         if idle := getattr(self, "_connections", {}).get(key):
             idle.insert(0, idle.pop())
-        if self.is_urgent and isinstance(endpoint, SecuredEndpoint):
+        if not isinstance(endpoint, SecuredEndpoint):
+            return super().getConnection(key, endpoint)
+        if self.is_urgent:
             endpoint.protocols = URGENT_PROTOCOLS
-        return super().getConnection(key, endpoint)
+        return super().getConnection(key, endpoint).addCallback(self._track_tls_connection)
+
+    def _track_tls_connection(self, protocol: Any) -> Any:
+        self._tls_connections.add(protocol.transport)
+        return protocol
+
+    def abort_tls_connections(self) -> None:
+        """Abort all TLS connections, including those that have left the pool and still wait for the node's close alert."""
+        for connection in list(self._tls_connections):
+            connection.abortConnection()
 
 
 def pooled_http_client(reactor: Any, files: TlsFiles) -> tuple[HTTPClient, web.HTTPConnectionPool]:
     """Return an HTTP client with persistent connections, and its connection pool. Raises CertificateUnusable."""
-    pool = _Pool(reactor, persistent=True)  # type: ignore[no-untyped-call]
+    pool = _Pool(reactor)
     # By default, Twisted retries a DELETE when a persistent connection breaks, although the node may have executed it.
     pool.retryAutomatically = False
     pool.maxPersistentPerHost = _CONNECTIONS_COUNT
@@ -316,6 +331,8 @@ class TwistedDriver:
             stream.close()
         if self._pool is not None:
             await _result_of(self._pool.closeCachedConnections())
+            if isinstance(self._pool, _Pool):
+                self._pool.abort_tls_connections()
             # Yield twice, so that the reactor polls its sockets in between. Only then are the connections really closed.
             for _ in range(2):
                 await self.let_others_run()
