@@ -128,24 +128,27 @@ class ClusterChoice:
         if ended is None or ended.is_set() or driver.seconds() > self._running_until:
             ended = driver.latch()
             possibly_alive = set(urls)
+            timeout_seconds = max(self._overload.side_request_seconds, CLIENT_MEMBER_CHECK_SECONDS)
             for url in urls:
-                check = partial(self._check_node, cluster, url, possibly_alive, ended)
+                check = partial(self._check_node, cluster, url, timeout_seconds, possibly_alive, ended)
                 try:
                     driver.start(check)
                 except NoThread:
                     if not ended.is_set():  # Once a node has reported a majority, the other nodes need not be asked.
                         await check()
-            self._ended, self._running_until = ended, driver.seconds() + CLIENT_MEMBER_CHECK_SECONDS
+            self._ended, self._running_until = ended, driver.seconds() + timeout_seconds
         await scope.pause(min(deadline, self._running_until + CLIENT_MEMBER_CHECK_SECONDS) - driver.seconds(), ended)
         return self._lost_cluster == cluster
 
-    async def _check_node(self, cluster: str | None, url: str, possibly_alive: set[str], ended: Latch) -> None:
+    async def _check_node(
+        self, cluster: str | None, url: str, timeout_seconds: float, possibly_alive: set[str], ended: Latch
+    ) -> None:
         """Ask one node. `possibly_alive` is shared by all requests of one check, and the cluster is gone when it becomes empty.
 
         A node that reports a majority stays in the set, and ends the check at once.
         """
         with suppress(NoResponse, BadResponse):
-            if _has_majority(await self._discover(url), cluster):
+            if _has_majority(await self._discover(url, timeout_seconds), cluster):
                 ended.set()
                 return
         possibly_alive.discard(url)
@@ -154,12 +157,12 @@ class ClusterChoice:
                 self._lost_cluster = cluster
             ended.set()
 
-    async def _discover(self, url: str) -> Response:
+    async def _discover(self, url: str, timeout_seconds: float) -> Response:
         # Send credentials only to configured endpoints, which may be proxies that require them. An address from the member list
         # gets none, because it may belong to another program by now.
         credentials = self._exchanger.credentials if url in self._endpoints.urls else None
-        request, seconds = Request("GET", "/v1/discovery"), max(self._overload.side_request_seconds, CLIENT_MEMBER_CHECK_SECONDS)
-        return await self._exchanger.send(url, request, credentials, seconds, self._scope.driver.seconds() + seconds, self._scope)
+        request, deadline = Request("GET", "/v1/discovery"), self._scope.driver.seconds() + timeout_seconds
+        return await self._exchanger.send(url, request, credentials, timeout_seconds, deadline, self._scope)
 
 
 def _has_majority(response: Response, cluster: str | None) -> bool:
