@@ -57,7 +57,7 @@ def test_the_counter_recognizes_repeated_commands(hraft_cluster: Callable[..., C
 def test_the_example_with_threads(tmp_path: Path) -> None:
     """In a process of its own, because only one reactor can run in each."""
     tmp_path.joinpath("tally.py").write_text(APPLICATION, "utf-8")
-    script = IN_A_THREAD.replace('["node0"]', '["--haddr", "localhost:0", "--raddr", "localhost:0", "node0"]')
+    script = IN_A_THREAD.replace('["web-node"]', '["--haddr", "localhost:0", "--raddr", "localhost:0", "web-node"]')
     end = "print(vote('ada'), vote('ada'), votes())\nblockingCallFromThread(reactor, hraft.stopService)\n"
     run = subprocess.run([sys.executable, "-c", script + end], cwd=tmp_path, capture_output=True, text=True, timeout=300)
     assert (0, "1 2 {'ada': 2}\n", "") == (run.returncode, run.stdout, run.stderr)
