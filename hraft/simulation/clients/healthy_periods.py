@@ -51,8 +51,19 @@ class HealthyPeriods:
     Call `observe` several times a second. Each `Spans` attribute holds the periods for one definition of "healthy".
     """
 
-    def __init__(self, world: ClientWorld, name: str, hosts: Sequence[str], waits_in_vain: Callable[[], bool]) -> None:
-        """`waits_in_vain` returns whether the client is waiting for data on a connection that was silently dropped."""
+    def __init__(
+        self,
+        world: ClientWorld,
+        name: str,
+        hosts: Sequence[str],
+        waits_in_vain: Callable[[], bool],
+        checks_hidden_member: Callable[[], bool],
+    ) -> None:
+        """`waits_in_vain` returns whether the client is waiting for data on a connection that was silently dropped.
+
+        `checks_hidden_member` returns whether the client is asking a member about its majority, at an unreachable address.
+        """
+        self._checks_hidden_member = checks_hidden_member
         self._waits_in_vain = waits_in_vain
         self._world = world
         self._name = name
@@ -84,7 +95,10 @@ class HealthyPeriods:
         self.with_room.note(world.clock.now, None if is_delayed or has("full_store") else situation)
         is_waiting = world.clock.now < world.routes.overloaded_until_seconds or self._waits_in_vain()
         self.prompt.note(world.clock.now, None if is_delayed or is_silent or is_waiting else situation)
-        self.prompt_or_busy.note(world.clock.now, None if has("overload") or is_silent else situation)
+        # Before it switches to a restored cluster, a client must wait for its members as long as a busy node may need. So during
+        # that check, a member that is hidden behind a load balancer counts as an unresponsive node.
+        is_unresponsive = is_silent or self._checks_hidden_member()
+        self.prompt_or_busy.note(world.clock.now, None if has("overload") or is_unresponsive else situation)
 
     def seconds_since(self, begin_seconds: float, spans: Spans | None = None) -> float:
         """Return the length of the longest healthy period since `begin_seconds`. `spans` defaults to `self.plain`."""

@@ -43,7 +43,8 @@ class Program:
         hosts = {"all": list(world.nodes), "one": [chance.choice(list(world.nodes))]}.get(world.plan.way, [BALANCER])
         self.loop = EventLoop(world.clock, world.report_error)
         self._driver = _Driver(world, self.loop, name)
-        self.progress = Progress(world, name, HealthyPeriods(world, name, hosts, self._driver.waits_on_dead_connection))
+        healthy = HealthyPeriods(world, name, hosts, self._driver.waits_on_dead_connection, self._driver.checks_hidden_member)
+        self.progress = Progress(world, name, healthy)
         self.endpoints = [f"{host}:11000" for host in hosts]
         self.client = SimulatedClient(
             self._driver,
@@ -179,6 +180,7 @@ class _Driver(SimulatedDriver):
         #: The client call that each asyncio task is currently making.
         self.calls: dict[object, Call] = {}
         self._world = world
+        self._hidden_checks_count = 0
 
     def tell(self, text: str) -> None:
         self._world.tell(text)
@@ -187,6 +189,10 @@ class _Driver(SimulatedDriver):
         """Return whether the client is waiting for response data on a connection that was silently dropped."""
         connections = (stream._connection for stream in self._streams)
         return any(each.is_forgotten or each not in self._world.servers.connections for each in connections)
+
+    def checks_hidden_member(self) -> bool:
+        """Return whether the client is waiting for /v1/discovery from a member that only the load balancer can reach."""
+        return self._hidden_checks_count > 0
 
     async def send(
         self,
@@ -205,6 +211,12 @@ class _Driver(SimulatedDriver):
             stream = await super().send(method, url, headers, body, timeout_seconds, scope, patience, is_urgent)
             self._world.marks["a node has refused a batch"] += stream.status == 404
             return stream
+        if url.endswith("/v1/discovery") and self._world.plan.way == "hidden" and BALANCER not in url:
+            self._hidden_checks_count += 1
+            try:
+                return await super().send(method, url, headers, body, timeout_seconds, scope, patience, is_urgent)
+            finally:
+                self._hidden_checks_count -= 1
         # The client sends health probes and member lookups alongside a call, so they do not count as attempts of the call.
         if call is None or url.endswith(("/livez", "/v1/cluster")):
             return await super().send(method, url, headers, body, timeout_seconds, scope, patience, is_urgent)

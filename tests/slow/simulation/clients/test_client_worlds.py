@@ -63,3 +63,12 @@ def test_programs_restart_with_their_cache_in_an_outage_and_catch_up():
 
     assert result.rule == "", f"{result.last_events}\n{result.detail}"
     assert {"a mirror began with its cache", "a mirror has caught up from its cache"} <= set(result.marks)
+
+
+def test_clients_behind_a_load_balancer_continue_in_a_restored_cluster_that_is_busy():
+    faults = (Fault(8, "busy", 25, 0, 0), Fault(9, "restore", 4, 0, 0))
+    jobs = tuple(Job(program, kind) for program in range(PROGRAMS_COUNT) for kind in ("count", "keys"))
+
+    result = run(Plan(7, 1, "hidden", faults, jobs))
+
+    assert result.rule == "", f"{result.last_events}\n{result.detail}"
