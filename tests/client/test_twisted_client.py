@@ -104,6 +104,7 @@ async def test_close_leaves_nothing_in_the_reactor_if_the_node_is_slow_to_end_tl
         return connection
 
     with context.wrap_socket(socket.create_server(("127.0.0.1", 0)), server_side=True) as server:
+        server.settimeout(PATIENCE_SECONDS)
         url, before = f"https://127.0.0.1:{server.getsockname()[1]}", {*reactor.getReaders(), *reactor.getDelayedCalls()}
         client = TwistedClient(url, cacert=certificates.ca())
         driver, accepted = client._caller.driver, deferToThread(respond)

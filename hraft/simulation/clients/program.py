@@ -26,6 +26,9 @@ from hraft.simulation.clients.world import ClientWorld
 from hraft.simulation.hosting.client_driver import SimulatedClient, SimulatedDriver
 from hraft.simulation.hosting.event_loop import EventLoop
 
+#: How long a client may wait for its members before it switches to a restored cluster (docs/reference.md).
+_MAJORITY_CHECK_SECONDS = 5.0
+
 
 class Program:
     """A simulated application: a client with random options, and the checks that the application's jobs use."""
@@ -180,7 +183,8 @@ class _Driver(SimulatedDriver):
         #: The client call that each asyncio task is currently making.
         self.calls: dict[object, Call] = {}
         self._world = world
-        self._hidden_checks_count = 0
+        #: For the id of each restored cluster, when the client first asked a hidden member about its majority.
+        self._hidden_check_began_at: dict[str, float] = {}
 
     def tell(self, text: str) -> None:
         self._world.tell(text)
@@ -191,8 +195,12 @@ class _Driver(SimulatedDriver):
         return any(each.is_forgotten or each not in self._world.servers.connections for each in connections)
 
     def checks_hidden_member(self) -> bool:
-        """Return whether the client is waiting for /v1/discovery from a member that only the load balancer can reach."""
-        return self._hidden_checks_count > 0
+        """Return whether the client may still be waiting for a member that only the load balancer can reach.
+
+        Only the first check after each restore counts, so that a client which repeats the check breaks the liveness rules.
+        """
+        began_at = self._hidden_check_began_at.get(self._world.cluster_id)
+        return began_at is not None and self._world.clock.now < began_at + _MAJORITY_CHECK_SECONDS
 
     async def send(
         self,
@@ -212,11 +220,7 @@ class _Driver(SimulatedDriver):
             self._world.marks["a node has refused a batch"] += stream.status == 404
             return stream
         if url.endswith("/v1/discovery") and self._world.plan.way == "hidden" and BALANCER not in url:
-            self._hidden_checks_count += 1
-            try:
-                return await super().send(method, url, headers, body, timeout_seconds, scope, patience, is_urgent)
-            finally:
-                self._hidden_checks_count -= 1
+            self._hidden_check_began_at.setdefault(self._world.cluster_id, self._world.clock.now)
         # The client sends health probes and member lookups alongside a call, so they do not count as attempts of the call.
         if call is None or url.endswith(("/livez", "/v1/cluster")):
             return await super().send(method, url, headers, body, timeout_seconds, scope, patience, is_urgent)
