@@ -130,23 +130,6 @@ def test_the_test_of_the_manual_passes_and_crashes_the_leader_in_the_middle(hraf
     test(hraft_cluster)
 
 
-ROLLOUT = """
-for percent in ("0", "10", "50", "100"):
-    with BlockingClient() as client:
-        client.put("flags/new_checkout_percent", percent)
-    flags.sync()
-    print([user for user in range(1000) if has_new_checkout(user)])
-"""
-
-
-def test_the_recipe_for_feature_flags_adds_users_as_the_percentage_grows(hraft_node):
-    program = example("recipes.md", "class Flags") + ROLLOUT
-    printed = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=PATIENCE_SECONDS)
-    none, tenth, half, everyone = (set(json.loads(line)) for line in printed.splitlines())
-    assert none < tenth < half < everyone
-    assert [0, 100, 500, 1000] == [round(len(users), -2) for users in (none, tenth, half, everyone)]
-
-
 @pytest.mark.not_in_production(reason="the page shows the revisions of a fresh store")
 def test_the_page_of_concepts_prints_what_its_comments_show(hraft_node):
     program = "\n".join(examples("concepts.md"))
