@@ -95,9 +95,11 @@ class EventLog:
 
     def moved(self, old_cluster: str, new_cluster: str, url: str) -> None:
         """Log that the client has switched to another cluster. Behind a load balancer, that can happen with each request."""
-        if self._is_due("moved"):
+        is_related = has_same_ids(old_cluster, new_cluster)
+        # Each restore can lose writes, so an earlier move must not suppress its warning.
+        if self._is_due(f"moved to {new_cluster}" if is_related else "moved"):
             text = "this client has left cluster %s, and now uses cluster %s at %s (these are fingerprints, and not cluster ids)"
-            if has_same_ids(old_cluster, new_cluster):
+            if is_related:
                 text += "; one of the two comes from a restore or a recovery"
             self.write("warning", text, old_cluster, new_cluster, url)
 
