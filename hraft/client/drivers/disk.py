@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from time import monotonic, sleep
 
 from hraft.client.drivers.forks import delaying_forks
+from hraft.operating_system import IS_LINUX
 from hraft.operating_system.files import (
     O_BINARY,
     O_NOFOLLOW,
@@ -61,21 +62,42 @@ def _read(path: str) -> bytes | None:
 
 
 @contextmanager
-def _created(path: str, flags: int = 0) -> Iterator[int]:
-    """Open or create a file for writing, and yield its file descriptor.
+def _created(path: str, flags: int = 0) -> Iterator[Callable[[], int]]:
+    """Open or create a file for writing, and yield a function that checks and returns its file descriptor.
+
+    An application that daemonizes can close the descriptor while a writer waits for the lock or the disk (see `descriptors`).
+    The function then raises OSError, so that a new file of the application with the same number is not written or closed.
 
     The file is unbuffered, because a forked child would inherit a buffer and could flush it a second time.
     """
+
+    def checked_descriptor() -> int:
+        if identity is not None and not _refers_to(descriptor, identity):
+            raise OSError(errno.EBADF, "the program has closed the file")
+        return descriptor
+
+    identity: os.stat_result | None = None
     with delaying_forks(PATIENCE_SECONDS):
         descriptor = os.open(path, _FLAGS | flags, _MODE)
     try:
+        if IS_LINUX:  # Other systems do not promise stable inode numbers on file systems such as FAT.
+            identity = os.fstat(descriptor)
         if hasattr(os, "fchmod"):
             # Set the mode again, because the umask may have removed bits. This can fail on file systems without modes.
             with suppress(OSError):
                 os.fchmod(descriptor, _MODE)
-        yield descriptor
+        yield checked_descriptor
     finally:
-        os.close(descriptor)
+        os.close(checked_descriptor())
+
+
+def _refers_to(descriptor: int, identity: os.stat_result) -> bool:
+    try:
+        return os.path.samestat(identity, os.fstat(descriptor))
+    except OSError as error:
+        if error.errno is None:  # Without an errno, the error is from a signal handler, not from `fstat`.
+            raise
+        return error.errno != errno.EBADF  # After an I/O error, the descriptor is still open, and must be closed.
 
 
 @contextmanager
@@ -85,10 +107,10 @@ def _locked(path: str) -> Iterator[None]:
     if not thread_lock.acquire(timeout=PATIENCE_SECONDS):
         raise busy
     try:
-        with _created(path) as descriptor:
+        with _created(path) as checked_descriptor:
             while True:
                 try:
-                    lock_for_process(descriptor)
+                    lock_for_process(checked_descriptor())
                     break
                 except (BlockingIOError, PermissionError):
                     if monotonic() >= deadline:
@@ -105,11 +127,11 @@ def _replace(path: str, content: bytes) -> None:
     with suppress(FileNotFoundError):
         os.unlink(temporary)
     try:
-        with _created(temporary, os.O_EXCL) as descriptor:
+        with _created(temporary, os.O_EXCL) as checked_descriptor:
             rest = memoryview(content)
             while rest:
-                rest = rest[os.write(descriptor, rest) :]
-            fsync(descriptor)
+                rest = rest[os.write(checked_descriptor(), rest) :]
+            fsync(checked_descriptor())
         os.replace(temporary, path)
     except BaseException:
         with suppress(OSError):

@@ -4,12 +4,13 @@ import errno
 import os
 import stat
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
 from hraft.client.drivers import disk
 from hraft.client.drivers.disk import RealDisk
-from tests.support.requirements import needs_posix
+from tests.support.requirements import needs_linux, needs_posix
 
 
 @pytest.fixture
@@ -92,3 +93,35 @@ def test_another_thread_cannot_write_meanwhile(path, monkeypatch):
     monkeypatch.setattr(disk, "PATIENCE_SECONDS", 0)
     RealDisk().update(str(path), change)
     assert b"first" == path.read_bytes()
+
+
+@pytest.mark.parametrize("wait", ["fsync", "sleep"])
+@needs_linux
+def test_a_program_that_daemonizes_during_a_write_keeps_its_new_files(path, monkeypatch, wait):
+    """While the writer waits for the disk or for the lock, the program reuses the numbers of all file descriptors."""
+    write(path, b"old")
+    numbers = []
+
+    def lock(descriptor):
+        numbers.append(descriptor)
+        if wait == "sleep" and len(numbers) == 1:
+            raise BlockingIOError
+
+    def daemonize(argument):
+        if wait == "fsync":
+            numbers.append(argument)
+        for number in numbers:
+            os.dup2(log.fileno(), number)
+
+    with path.with_name("log").open("wb") as log, monkeypatch.context() as patch:
+        patch.setattr(disk, "lock_for_process", lock)
+        patch.setattr(disk, "monotonic", lambda: 0.0)
+        patch.setattr(disk, wait, daemonize)
+        with suppress(OSError):
+            write(path, b"new")
+    for number in numbers:
+        os.write(number, b"x")
+        os.close(number)
+    assert (b"x" * len(numbers), b"old") == (path.with_name("log").read_bytes(), path.read_bytes())
+    write(path, b"new")
+    assert b"new" == path.read_bytes()

@@ -300,8 +300,9 @@ async def leaves_descriptors_alone(stage, subject, moment, kind):
             await subject.check_works(thing)
             await subject.check_works(thing)
         stage.counts_descriptors = False
-        os.closerange(3, DESCRIPTORS_COUNT)
-        files = OwnFiles(kind, stage.folder / stage.name)
+        with subject.between_file_writes():
+            os.closerange(3, DESCRIPTORS_COUNT)
+            files = OwnFiles(kind, stage.folder / stage.name)
         files.write()
         try:
             if moment == "after a fork":

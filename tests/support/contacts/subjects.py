@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
+import sys
+import threading
 from base64 import b64decode
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 
@@ -40,6 +44,10 @@ class Subject:
     async def start(self, thing) -> None:
         """Begin to use the object without a block."""
         await self.host.enter(thing)
+
+    def between_file_writes(self):
+        """Return a context in which the object writes no file. test_disk.py covers the waits within a write."""
+        return nullcontext()
 
     async def started(self):
         thing = await self.create()
@@ -260,6 +268,12 @@ class Mirror(Reader):
         if self._is_typed:
             return thing.value.number
         return int(thing[self.key].text)
+
+    def between_file_writes(self):
+        disk = sys.modules.get("hraft.client.drivers.disk")
+        if not self._cache or not hasattr(disk, "_thread_locks"):  # An earlier release may have other names.
+            return nullcontext()
+        return disk._thread_locks.setdefault((os.getpid(), f"{self._cache.resolve()}.lock"), threading.Lock())
 
     def _is_reported(self, number: int) -> bool:
         return any(int(event.record.text) == number for (change,) in self.calls for event in change.events)
