@@ -41,8 +41,9 @@ class RealDisk:
         path = os.path.realpath(path)
         with suppress(FileNotFoundError):
             _check_regular(path)
-        with _locked(f"{path}.lock"), delaying_forks(PATIENCE_SECONDS):
+        with _locked(f"{path}.lock") as check_lock, delaying_forks(PATIENCE_SECONDS):
             if (content := change(_read(path))) is not None:
+                check_lock()
                 _replace(path, content)
 
 
@@ -101,7 +102,8 @@ def _refers_to(descriptor: int, identity: os.stat_result) -> bool:
 
 
 @contextmanager
-def _locked(path: str) -> Iterator[None]:
+def _locked(path: str) -> Iterator[Callable[[], object]]:
+    """Lock a file, and yield a function that raises OSError if the application has closed the file, and so released the lock."""
     deadline, busy = monotonic() + PATIENCE_SECONDS, OSError(errno.EBUSY, "another writer holds its lock")
     thread_lock = _thread_locks.setdefault((os.getpid(), path), threading.Lock())
     if not thread_lock.acquire(timeout=PATIENCE_SECONDS):
@@ -116,7 +118,7 @@ def _locked(path: str) -> Iterator[None]:
                     if monotonic() >= deadline:
                         raise busy from None
                     sleep(_LOOK_SECONDS)
-            yield
+            yield checked_descriptor
     finally:
         thread_lock.release()
 

@@ -1,6 +1,7 @@
 """Client logging, to the standard library logger "hraft".
 
 Outages, leader changes, reconnected watches, delayed renewals and moves to another cluster are each logged at most once a minute.
+For moves after a restore or a recovery, that limit applies to each new cluster separately.
 Some warnings about mistakes in the program are logged once for each client. Other messages are not rate-limited.
 """
 

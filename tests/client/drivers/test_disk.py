@@ -4,7 +4,6 @@ import errno
 import os
 import stat
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 
 import pytest
 
@@ -117,7 +116,7 @@ def test_a_program_that_daemonizes_during_a_write_keeps_its_new_files(path, monk
         patch.setattr(disk, "lock_for_process", lock)
         patch.setattr(disk, "monotonic", lambda: 0.0)
         patch.setattr(disk, wait, daemonize)
-        with suppress(OSError):
+        with pytest.raises(OSError, match="the program has closed the file"):
             write(path, b"new")
     for number in numbers:
         os.write(number, b"x")
@@ -125,3 +124,17 @@ def test_a_program_that_daemonizes_during_a_write_keeps_its_new_files(path, monk
     assert (b"x" * len(numbers), b"old") == (path.with_name("log").read_bytes(), path.read_bytes())
     write(path, b"new")
     assert b"new" == path.read_bytes()
+
+
+@needs_linux
+def test_a_writer_whose_lock_file_was_closed_does_not_replace_the_cache(path, monkeypatch):
+    def daemonize(old):
+        os.close(numbers[0])
+        return b"new"
+
+    write(path, b"old")
+    numbers = []
+    monkeypatch.setattr(disk, "lock_for_process", numbers.append)
+    with pytest.raises(OSError, match="the program has closed the file"):
+        RealDisk().update(str(path), daemonize)
+    assert b"old" == path.read_bytes()

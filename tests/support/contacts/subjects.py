@@ -46,7 +46,7 @@ class Subject:
         await self.host.enter(thing)
 
     def between_file_writes(self):
-        """Return a context in which the object writes no file. test_disk.py covers the waits within a write."""
+        """Return a context in which the object writes no file. test_disk.py covers the waits for the lock and for fsync."""
         return nullcontext()
 
     async def started(self):
