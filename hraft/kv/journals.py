@@ -76,6 +76,8 @@ class PrefixJournal:
         #: The revisions of each key's whole entries, oldest first.
         self.revisions_by_key: dict[bytes, tuple[int, ...]] = {}
         self.size_bytes = 0
+        #: The time of the newest entry that was dropped for lack of room. It is only reported, and is not saved in snapshots.
+        self.dropped_time_seconds: int | None = None
         self._keys_by_revision: dict[int, list[bytes]] = {}
         self._whole_counts: dict[int, int] = {}
 
@@ -114,6 +116,8 @@ class PrefixJournal:
         revisions = {}
         for entry in self.entries.values():
             revisions[entry.revision] = True
+            if entry.time_seconds is not None:
+                self.dropped_time_seconds = entry.time_seconds
             excess_bytes -= entry.size_bytes
             if excess_bytes <= 0:
                 break

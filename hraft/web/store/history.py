@@ -59,12 +59,19 @@ class ValueChangeDocument(KeyDocument, kw_only=True):
 
 
 class JournalDocument(msgspec.Struct):
-    """A recorded prefix. Changes up to `since_revision` may be missing."""
+    """A recorded prefix. Changes up to `since_revision` may be missing.
+
+    The times and the size are null if the user may read only a part of the prefix.
+    """
 
     prefix: str
     since_revision: int
-    #: The time of the oldest entry. It is null if the user may read only a part of the prefix.
+    #: The time of the oldest entry.
     oldest_time_seconds: int | None
+    size_bytes: int | None
+    #: The time of the newest change that was dropped because the journal was full. It is null if this node has dropped no change
+    #: with a time since it last loaded a snapshot.
+    dropped_time_seconds: int | None
 
 
 class HistoryDocument(msgspec.Struct):
@@ -168,9 +175,13 @@ def _journals(store: KeyValueStore, prefixes: Iterable[bytes], user: User | None
     documents = []
     for prefix in prefixes:
         journal = store._keyspace.journals.by_prefix[prefix]
-        times = (entry.time_seconds for entry in journal.entries.values() if not entry.is_placeholder)
-        oldest_time_seconds = next(times, None) if _may_read_all(user, prefix) else None
-        documents.append(JournalDocument(journal.rule.prefix, journal.since_revision, oldest_time_seconds))
+        document = JournalDocument(journal.rule.prefix, journal.since_revision, None, None, None)
+        if _may_read_all(user, prefix):
+            times = (entry.time_seconds for entry in journal.entries.values() if not entry.is_placeholder)
+            document.oldest_time_seconds = next(times, None)
+            document.size_bytes = journal.size_bytes
+            document.dropped_time_seconds = journal.dropped_time_seconds
+        documents.append(document)
     return documents
 
 

@@ -168,3 +168,26 @@ def test_the_responses_to_a_limited_user_do_not_depend_on_other_keys():
         return [site.history(query, "web") for query in ("", "prefix=web/", "key=web/a", "prefix=web/&limit=20")]
 
     assert responses("unrecorded") == responses("website")
+
+
+def test_a_journal_reports_its_size_and_the_newest_change_that_did_not_fit(site, monkeypatch):
+    def reported(who="admin"):
+        (journal,) = site.history(who=who)["journals"]
+        return journal["size_bytes"], journal["dropped_time_seconds"]
+
+    monkeypatch.setattr(limits, "JOURNAL_BYTES", 1200)
+    site.enable("web")
+    for site.time_seconds, expected in [(100, (520, None)), (200, (1040, None)), (300, (1040, 100))]:
+        site.ask("PUT", f"/v1/kv/web/{site.time_seconds}", b"x", "web")
+        assert expected == reported()
+    site.time_seconds = 400
+    site.ask("PUT", "/v1/kv/web/large", b"x" * 1200, "web")
+    assert (0, 400) == reported()
+    assert (None, None) == reported("web")
+
+
+def test_the_limit_for_one_key_is_not_reported_as_a_lack_of_room(site):
+    site.enable("web/")
+    for number in range(limits.JOURNAL_CHANGES_COUNT + 1):
+        site.ask("PUT", "/v1/kv/web/a", b"%d" % number, "web")
+    assert site.history()["journals"][0]["dropped_time_seconds"] is None
