@@ -27,6 +27,7 @@ from hraft.member_names import name_of
 from hraft.net.addresses import Address, url_of
 from hraft.net.tls import explain_error
 from hraft.server.bootstrap import Bootstrap, Decision, DiscoveryReply
+from hraft.server.join import AuthMissing
 from hraft.server.split_brain_rule import has_quorum
 
 T = TypeVar("T")
@@ -113,6 +114,7 @@ class JoinClient:
         answers: dict[str, str] | None = None,
         ask_without_login: Ask | None = None,
         close_connections: Callable[[], object] = lambda: None,
+        is_new_without_auth: Callable[[], bool] = lambda: False,
     ) -> None:
         """`answers` is a dictionary that this object fills, for the dashboard.
 
@@ -120,7 +122,11 @@ class JoinClient:
 
         `ask` sends requests with the node's credentials. `ask_without_login` sends them without credentials, and is used to poll
         which cluster each target belongs to. It may keep its connections open until `close_connections` is called.
+
+        `is_new_without_auth` returns whether this node has neither data nor --auth. While that is true, each step of a join
+        raises AuthMissing if a member requires authentication.
         """
+        self._is_new_without_auth = is_new_without_auth
         self.close_connections = close_connections
         #: The id of this node in Raft. `choose_cluster` replaces it with the id that the cluster assigns.
         self.member_id = node_id
@@ -154,6 +160,7 @@ class JoinClient:
         async def attempt() -> str:
             cluster, targets = self._only_working_cluster(await self._all_claims())
             cluster_id = await self._ask_in_turn(targets, partial(ask_one, cluster=cluster))
+            await self._check_auth_of_all(targets)
             self._prefer(targets)
             return cluster_id
 
@@ -171,6 +178,7 @@ class JoinClient:
         async def attempt() -> None:
             claims, own_cluster = await self._all_claims(), cluster_name(cluster_id)
             if own_targets := [target for target, claim in claims.items() if claim.cluster == own_cluster]:
+                await self._check_auth_of_all(own_targets)
                 self._prefer(own_targets)
                 return
             _, targets = self._only_working_cluster(claims)
@@ -178,6 +186,32 @@ class JoinClient:
             raise WrongPeer(f"the cluster at --join is {found}, but this node's data directory belongs to cluster {cluster_id}")
 
         await self._with_retries(attempt)
+
+    async def _check_auth_of_all(self, members: Sequence[Address]) -> None:
+        """Call `_check_auth` for each member, so that the result does not depend on the order of --join.
+
+        The check before the join request is not enough. The cluster may still list this node, for example as a read replica, and
+        the leader then sends the data as soon as the node opens its Raft port.
+
+        Raises _TemporaryError if no member is available.
+        """
+        if not self._is_new_without_auth():
+            return
+        statuses = {member: await self._status_of(member) for member in members}
+        for member, status in statuses.items():
+            self._check_auth(member, status)
+        if not any(status.code == 200 for status in statuses.values()):
+            for member, status in statuses.items():
+                _check_login(member, status)
+            raise _TemporaryError("; ".join(f"{member}: {status.reason}" for member, status in statuses.items()))
+
+    def _check_auth(self, member: Address, status: JoinResponse) -> None:
+        """Raise AuthMissing if the member's response to /status requires authentication, and this new node has none."""
+        if status.body.get("requires_auth") is True and self._is_new_without_auth():
+            raise AuthMissing(
+                f"--auth is missing, but the member at {member} has run with --require-auth, and this node would give everyone "
+                "full access to its cluster: pass --auth file:PATH and --require-auth (docs/security.md#requiring-a-login)"
+            )
 
     async def _all_claims(self) -> dict[Address, ClusterClaim]:
         """Return what each node at --join reports about its cluster. Omit nodes that do not respond or have no cluster."""
@@ -354,6 +388,7 @@ class JoinClient:
                 _check_login(target, status)
             if status.body.get("cluster_id") != cluster_id:
                 raise _TemporaryError("it belongs to another cluster" if status.code == 200 else status.reason)
+            self._check_auth(target, status)
             # The cluster rejects a voter that joins with an empty log, because such a voter has lost its disk. This race can make
             # a new node look the same:
             #

@@ -28,6 +28,7 @@ from hraft.cluster_identity import ClusterClaim, cluster_name
 from hraft.errors import ChangeRefused, WrongPeer
 from hraft.net.addresses import Address, parse_target
 from hraft.net.sockets import http_hint
+from hraft.server.join import AuthMissing
 from hraft.server.join_client import (
     FIRST_PAUSE_SECONDS,
     LONGEST_PAUSE_SECONDS,
@@ -100,6 +101,51 @@ class JoinClientTests(SynchronousTestCase):
             JoinResponse(200, {"cluster_id": cluster_id, "leader": {"id": "n", "address": "n:1"}}, name)
         ]
         self.answers[target, "/v1/cluster/members/node9/id"] = [JoinResponse(200, {"id": "node9"}, name)]
+
+    def without_auth(self, is_new: bool = True) -> JoinClient:
+        """Return the client of a node that has no --auth."""
+        return JoinClient(self.clock, self.ask, (N0, N1), "node9", "n9:12000", is_new_without_auth=lambda: is_new)
+
+    def require_auth_at(self, target: Address) -> None:
+        self.answers[target, "/status"][-1].body["requires_auth"] = True
+
+    def test_any_member_at_join_can_require_auth(self) -> None:
+        self.member_at(N0)
+        self.member_at(N1)
+        self.require_auth_at(N1)
+        self.failureResultOf(self.without_auth().choose_cluster(), AuthMissing)
+        self.failureResultOf(self.without_auth().check_cluster("c"), AuthMissing)
+        self.successResultOf(self.without_auth(is_new=False).check_cluster("c"))
+
+    def test_a_member_of_another_cluster_cannot_require_auth(self) -> None:
+        self.member_at(N0, "old", has_leader=False, voters_count=3, is_voter=True)
+        self.require_auth_at(N0)
+        self.member_at(N1)
+        self.answers[N1, "/join"] = [JoinResponse(200, {})]
+        self.assertEqual("c", self.successResultOf(self.without_auth().choose_cluster()))
+        self.successResultOf(self.without_auth().ask_to_join(lambda: True, "c"))
+
+    def test_a_lost_response_does_not_skip_the_check_of_auth(self) -> None:
+        self.member_at(N0)
+        self.require_auth_at(N0)
+        self.answers[N0, "/status"].insert(0, REFUSED)
+        checking = Deferred.fromCoroutine(self.without_auth().check_cluster("c"))
+        self.clock.advance(FIRST_PAUSE_SECONDS)
+        self.failureResultOf(checking, AuthMissing)
+
+    def test_a_rejected_login_ends_the_check_of_auth(self) -> None:
+        self.member_at(N0)
+        self.answers[N0, "/status"] = [JoinResponse(401, {})]
+        self.assertIn("--join-auth", str(self.failureResultOf(self.without_auth().check_cluster("c"), ChangeRefused).value))
+
+    def test_each_retry_of_a_join_checks_auth(self) -> None:
+        self.member_at(N0)
+        self.answers[N0, "/join"] = [JoinResponse(503, {}), JoinResponse(200, {})]
+        joining = Deferred.fromCoroutine(self.without_auth().ask_to_join(lambda: True, "c"))
+        self.require_auth_at(N0)
+        self.clock.advance(FIRST_PAUSE_SECONDS)
+        self.failureResultOf(joining, AuthMissing)
+        self.successResultOf(self.without_auth(is_new=False).ask_to_join(lambda: False, "c"))
 
     def test_a_target_that_is_down_is_skipped(self) -> None:
         self.member_at(N1)

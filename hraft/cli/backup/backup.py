@@ -186,10 +186,14 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
         )
     if session.printing.is_json:
         session.printing.document(told)
-        return
-    session.printing.line(
-        f"{directory}: created cluster {made.cluster_id} with node {node_id or raddr}, {counted(made.keys_count, 'key')} "
-        f"at revision {made.revision}, from a backup of cluster {made.backup_cluster_id}"
+    else:
+        session.printing.line(
+            f"{directory}: created cluster {made.cluster_id} with node {node_id or raddr}, {counted(made.keys_count, 'key')} "
+            f"at revision {made.revision}, from a backup of cluster {made.backup_cluster_id}"
+        )
+    print_error(
+        "hraft: a backup does not record whether its cluster required a login; if it did, start the node with --auth and "
+        "--require-auth, or everyone has full access"
     )
 
 
@@ -227,3 +231,5 @@ def recover(
     if new_directory is not None:
         identity = recovery.carry_out(new_directory)
         session.printing.line(f"{new_directory}: created cluster {identity.cluster_id} with node {identity.node_id}")
+        if recovery.requires_auth:
+            session.printing.line(f"{new_directory}: copied the marker of --require-auth, so the node starts only with --auth")

@@ -334,8 +334,14 @@ class ClusterApi:
 
     app = Klein()
 
-    def __init__(self, backups: Callable[[], object], logins: Logins | None, claim: Callable[[], ClusterClaim] | None) -> None:
-        """`backups` returns the status of scheduled backups. `logins` is None if authentication is off."""
+    def __init__(
+        self, backups: Callable[[], object], logins: Logins | None, claim: Callable[[], ClusterClaim] | None, requires_auth: bool
+    ) -> None:
+        """`backups` returns the status of scheduled backups. `logins` is None if authentication is off.
+
+        `requires_auth` is true if this node has run with --require-auth. Joining nodes read it from /status.
+        """
+        self._requires_auth = requires_auth
         self._claim = claim
         self._backups = backups
         self._logins = logins
@@ -344,7 +350,7 @@ class ClusterApi:
     @Endpoint(READER, is_open_after_removal=True)
     def status(self, request: Request) -> Plan[Response]:
         """Return the status of the cluster as this node sees it."""
-        return Call(lambda node: Response(200, _JSON, go_json(status_document(node))))
+        return Call(lambda node: Response(200, _JSON, go_json({**status_document(node), "requires_auth": self._requires_auth})))
 
     @app.route("/v1/status", methods=["GET"])
     @Endpoint(READER, "Status of this node and its store", responses={200: dict[str, Any]}, is_open_after_removal=True)
@@ -352,6 +358,7 @@ class ClusterApi:
         """Return the status of this node and its store."""
         NO_PARAMETERS.of(request)
         access = {"auth": self._logins is not None, "users_hash": None if self._logins is None else self._logins.users_hash}
+        access["requires_auth"] = self._requires_auth
         return Call(lambda node: json_response({**store_document(node), "backups": self._backups(), **access}))
 
     @app.route("/v1/discovery", methods=["GET"])

@@ -1,9 +1,15 @@
-"""A node that has run with --require-auth never serves without a login."""
+"""A node that has run with --require-auth never serves without a login. Neither does a node that gets its data."""
+
+import shutil
 
 import pytest
+from click.testing import CliRunner
 
 from hraft.auth.users import hash_token, line_of
+from hraft.cli import main
 from hraft.kv.users import User
+from tests.releases import ask
+from tests.support.processes import PATIENT, wait_until
 
 
 @pytest.fixture
@@ -12,6 +18,11 @@ def secure(tmp_path):
         (tmp_path / name).touch(0o600)
         (tmp_path / name).write_bytes(content)
     return "--auth", f"file:{tmp_path}/users", "--require-auth"
+
+
+@pytest.fixture
+def login(secure, tmp_path):
+    return "--join-auth", f"{tmp_path}/token"
 
 
 def test_a_forgotten_option_stops_the_start_until_the_marker_is_deleted(cluster, secure, tmp_path):
@@ -33,3 +44,114 @@ def test_a_start_without_users_fails_and_leaves_no_marker(cluster, options):
     node = cluster.node("--require-auth", *options)
     assert 78 == node.start().wait_for_exit()
     assert not (node.directory / "require-auth.json").exists()
+
+
+def member_ids(node):
+    return {member["id"] for member in ask(node, "secret", "GET", "/v1/cluster")[1]["members"]}
+
+
+def assert_refused(node):
+    assert not node.comes_up()
+    assert 78 == node.wait_for_exit()
+    assert "pass --auth" in node.log_of_process()
+    assert "Traceback" not in node.log_of_process()
+
+
+@pytest.mark.parametrize("options", [(), ("--application",)])
+def test_a_recovered_node_needs_auth_only_if_the_old_node_did(cluster, secure, tmp_path, options):
+    node = cluster.node(*secure).start().wait_until_started()
+    node.kill()
+    old = node.directory
+    node.directory, node.options = tmp_path / "recovered", ()
+    result = CliRunner().invoke(main, ["recover", str(old), str(node.directory), *options])
+    assert_refused(node)
+    assert "--require-auth" in result.stdout
+    node.options = secure[:2]
+    assert 401 == node.start().wait_until_started().ask("GET", "/v1/kv").status
+    node.kill()
+
+    (old / "require-auth.json").unlink()
+    node.directory, node.options = tmp_path / "open", ()
+    result = CliRunner().invoke(main, ["recover", str(old), str(node.directory), *options])
+    assert "--require-auth" not in result.stdout
+    assert node.comes_up()
+
+
+def test_a_restore_names_the_options_even_if_all_users_are_in_a_file(cluster, secure, tmp_path):
+    node = cluster.node(*secure).start().wait_until_started()
+    (tmp_path / "backup").write_bytes(node.ask("GET", "/v1/snapshot", headers={"Authorization": "Bearer secret"}).body)
+    result = CliRunner().invoke(main, ["restore", str(tmp_path / "backup"), str(tmp_path / "restored")])
+    assert "--auth and --require-auth" in result.output.splitlines()[-1]
+
+
+@pytest.mark.parametrize("source", ["marker", "option"])
+def test_a_new_node_joins_only_with_auth(cluster, secure, login, source):
+    if source == "option":
+        first = cluster.node(*secure, "--inmem")
+    else:
+        first = cluster.node(*secure).start().wait_until_started()
+        first.kill()
+        first.options = secure[:2]
+    first.start().wait_until_started()
+    node = cluster.node(*login, join=[first])
+    assert_refused(node)
+    assert_refused(node)
+    assert {first.node_id} == member_ids(first)
+    node.options += secure[:2]
+    assert 401 == node.start().wait_until_started().ask("GET", "/v1/kv").status
+
+
+def test_a_replacement_needs_auth(cluster, secure, login):
+    first, _, node = cluster.start(3, *secure, *login, *PATIENT)
+    node.kill()
+    shutil.rmtree(node.directory)
+    assert 200 == ask(first, "secret", "POST", f"/v1/cluster/members/{node.node_id}/replace")[0]
+    node.options = login
+    assert_refused(node)
+    assert node.node_id not in member_ids(first)
+
+
+def test_a_replacement_that_has_tried_to_join_before_needs_auth(cluster, secure, login):
+    """Its directory has a member id that differs from its name. After other refusals, such a node exits with 1."""
+    _, _, node = cluster.start(3, *secure, *login, *PATIENT)
+    node.kill()
+    shutil.rmtree(node.directory)
+    node.options = (*secure[:2], *login)
+    assert 1 == node.start().wait_for_exit()
+    node.options = login
+    assert_refused(node)
+
+
+def test_only_members_with_data_start_without_auth_while_logins_are_turned_on(cluster, secure, login):
+    first, voter = cluster.start(2, *login)
+    replica = cluster.node("--learner", *login, join=[first]).start().wait_until_started()
+    in_memory = cluster.node("--learner", "--inmem", *login, join=[first]).start().wait_until_started()
+    first.terminate()
+    first.options = secure
+    first.start().wait_until_started()
+    for node in (voter, replica):
+        node.terminate()
+        assert node.comes_up()
+    replica.terminate()
+    replica.options = login  # Without --learner, the replica takes the path of a node that still has to join.
+    assert replica.comes_up()
+    in_memory.kill()
+    assert_refused(in_memory)
+
+
+@pytest.mark.parametrize("without_auth", ["a", "c"])
+def test_a_first_start_with_one_forgotten_option_does_not_hang(cluster, secure, login, without_auth):
+    """Node a creates the cluster, so it joins through no member."""
+    nodes = {name: cluster.node("--id", name, "--bootstrap-expect", "3", *login) for name in "abc"}
+    for name, node in nodes.items():
+        node.join = list(nodes.values())
+        if name != without_auth:
+            node.options += secure
+        node.start()
+    if without_auth == "c":
+        refused = nodes.pop("c")
+        wait_until(lambda: refused.says_started() or not refused.is_running(), "node c starts or exits")
+        assert 78 == refused.process.poll()
+    for node in nodes.values():
+        node.wait_until_started()
+    wait_until(lambda: nodes.keys() == member_ids(nodes["a"]), "the remaining nodes are members")
