@@ -8,6 +8,7 @@ The data of 0.7.0 also has three directories with `restored.json`: an unused res
 So does the data of 0.8.0. That folder also has `lab-data`, which `hraft lab run` wrote in two runs of a single node.
 The data of 0.9.0 has the three directories, too. Its `flags.json` has stored values of feature flags, each with the results that
 `HraftProvider` of that release returned for the users "0" to "63": one digit for each user, where 1 means True.
+The data of 0.10.0 has the three directories, and `level_3`: a directory with a journal and `require-auth.json`, and its backup.
 
 The tests in `tests/slow/upgrades` use all of them.
 """
@@ -37,6 +38,7 @@ ELAPSED_SECONDS = 5
 
 class Release(NamedTuple):
     commit: str
+    #: The highest feature level that the release supports.
     feature_level: int
 
 
@@ -50,6 +52,7 @@ RELEASES = {
     "0.7.0": Release("10bf6a2b0b02", 2),
     "0.8.0": Release("c2f09702fe2d", 2),
     "0.9.0": Release("573188459327", 2),
+    "0.10.0": Release("b918eab8fcb9", 3),
 }
 
 

@@ -51,9 +51,11 @@ class Writer:
             self._write_renamed(expected)
         if feature_level >= 2:
             self._write_level_2(expected)
+        if feature_level >= 3:
+            self._write_level_3(expected)
         if release_name == "0.6.0":
             self._write_superseded(expected)
-        if release_name in ("0.7.0", "0.8.0", "0.9.0"):
+        if release_name in ("0.7.0", "0.8.0", "0.9.0", "0.10.0"):
             self._write_restored(expected)
         (self._folder / "expected.json").write_text(json.dumps(expected, indent=1))
 
@@ -203,6 +205,30 @@ class Writer:
         expected["level_2"] = contents(node, self._token)
         node.kill()
         self._keep(node, "level_2")
+
+    def _write_level_3(self, expected: dict[str, Any]) -> None:
+        """Record changes in a journal before a snapshot, and again after it, on a node with --require-auth."""
+        node = self._start("h", "--snapshot-entries", "60", "--require-auth")
+        self._ask(node, "PUT", "/v1/kv/web/busy", "before the journal")
+        self._ask(node, "PUT", "/v1/history?prefix=web/")
+        for place in ("snapshot", "log"):
+            for number in range(15):  # Together, these are more changes than a journal keeps of one key.
+                self._ask(node, "PUT", "/v1/kv/web/busy", f"{place} {number}")
+            self._ask(node, "PUT", f"/v1/kv/web/{place}/%FF", b"\x00\xff")
+            self._ask(node, "POST", "/key", {f"web/{place}/kept": "1", f"web/{place}/deleted": "2"})
+            self._ask(node, "DELETE", f"/v1/kv/web/{place}/deleted")
+            self._ask(node, "PUT", f"/v1/kv/web/{place}/expiring?ttl={YEAR_SECONDS}", "1")
+            self._ask(node, "POST", "/v1/increment/web/counter")
+            while not any((node.directory / "snapshots").glob("*.jsonl")):
+                self._ask(node, "PUT", "/v1/kv/filler", "1")
+        # Compact the watch history, so that only the journal has the changes.
+        revision = self._ask(node, "PUT", "/v1/kv/filler", "2")["revision"]
+        self._ask(node, "POST", "/v3/kv/compaction", {"revision": revision})
+        self._hraft("-e", f"http://{node.http_address}", "backup", str(self._folder / "level_3_backup.jsonl"))
+        expected["level_3"] = contents(node, self._token)
+        expected["journal"] = self._ask(node, "GET", "/v1/history?prefix=web/&limit=100")["changes"]
+        node.kill()
+        self._keep(node, "level_3")
 
     def _write_superseded(self, expected: dict[str, Any]) -> None:
         """Restore one backup on two nodes, write to both, and start them again with each other in --join.

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from hraft.cli import main
-from tests.releases import ELAPSED_SECONDS, RELEASES, ask, contents, unpack_data
+from tests.releases import ELAPSED_SECONDS, RELEASES, ask, contents, keys, unpack_data
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
 
 
@@ -154,7 +154,7 @@ def test_a_superseded_directory_starts_with_all_its_data_without_join(superseded
 
 @pytest.mark.scenario("O15")
 @pytest.mark.parametrize("name", ["unused", "used"])
-@pytest.mark.parametrize("writer", ["0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize("writer", ["0.7.0", "0.8.0", "0.9.0", "0.10.0"])
 def test_a_restored_directory_starts_with_all_its_data_and_knows_whether_it_is_used(
     cluster: ProcessCluster, name: str, writer
 ) -> None:
@@ -170,7 +170,7 @@ def test_a_restored_directory_starts_with_all_its_data_and_knows_whether_it_is_u
 
 
 @pytest.mark.scenario("O15")
-@pytest.mark.parametrize("writer", ["0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize("writer", ["0.7.0", "0.8.0", "0.9.0", "0.10.0"])
 def test_a_directory_that_is_finally_superseded_does_not_start_but_can_be_recovered(cluster: ProcessCluster, writer) -> None:
     folder = unpack_data(writer, cluster.folder / "data")
     stored = json.loads((folder / "expected.json").read_text("utf-8"))["unused"]["kvs"]
@@ -180,3 +180,29 @@ def test_a_directory_that_is_finally_superseded_does_not_start_but_can_be_recove
     run("recover", str(node.directory), str(folder / "recovered"))
     lines = run("log", "replay", "--json", str(folder / "recovered")).rstrip("\n").split("\n")
     assert stored == known(stored, list(map(json.loads, lines)))
+
+
+@pytest.mark.scenario("O15")
+@pytest.mark.parametrize("source", ["directory", "recover", "restore"])
+@pytest.mark.parametrize("release", [name for name, release in RELEASES.items() if release.feature_level >= 3])
+def test_the_journal_and_the_required_login_of_a_release_are_kept(cluster: ProcessCluster, release: str, source: str) -> None:
+    folder = unpack_data(release, cluster.folder / "data")
+    expected = json.loads((folder / "expected.json").read_text("utf-8"))
+    node = cluster.node("--id", "h", *PATIENT)
+    if source == "directory":
+        node.directory = folder / "level_3"
+    elif source == "recover":
+        run("recover", str(folder / "level_3"), str(node.directory))
+    else:
+        run("restore", str(folder / "level_3_backup.jsonl"), str(node.directory), "--id", "h")
+    if source != "restore":  # A backup has no marker.
+        assert not node.comes_up()
+        assert "require-auth.json" in node.log()
+
+    node.options += ("--auth", f"file:{folder / 'users'}")
+    node.start().wait_until_started()
+    changes = ask(node, expected["token"], "GET", "/v1/history?prefix=web/&limit=100")[1]["changes"]
+    assert expected["journal"] == known(expected["journal"], changes)
+    assert {"ada"} == {change["user"] for change in changes}
+    stored = expected["level_3"]["kvs"]
+    assert stored == known(stored, keys(node, expected["token"]))

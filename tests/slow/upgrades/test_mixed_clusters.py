@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from hraft.auth.users import hash_token, line_of
-from hraft.feature_level import FEATURE_LEVEL
+from hraft.feature_level import FEATURE_LEVEL, SUPPORTED_LEVEL
 from hraft.kv.commands import level_of
 from hraft.kv.users import User
 from tests.releases import RELEASES, ask, unpack_source
@@ -119,6 +119,8 @@ def test_each_form_has_the_new_outcome_or_is_refused(cluster, release, expected,
             assert len(refused) < len(forms) / 5, (pair, refused)
             if RELEASES[release].feature_level == FEATURE_LEVEL and old not in (receiver, leader):
                 assert ["enable a history"] == refused
+            if RELEASES[release].feature_level == SUPPORTED_LEVEL:
+                assert [] == refused
     listed = old_behaviour(release)
     unlisted = [
         f"{pair}: {name}\n  expected: {expected[name]}\n  found:    {outcome}"
