@@ -35,8 +35,11 @@ class SslContexts:
     def __init__(self, authorities: str, chain: list[str], key: str, has_one_curve: bool) -> None:
         self._create = partial(_context, authorities, chain, key, has_one_curve)
         self.ordinary = self._create()
-        self._certificate_counts = self.ordinary.cert_store_stats()
-        self._urgent = self._create_urgent() if authorities or chain else None
+        self._certificate_counts = _certificate_counts(self.ordinary)
+        self._urgent: ssl.SSLContext | None = None
+        # Without the counts, a context that is created later could lack the system's authorities unnoticed.
+        if authorities or chain or self._certificate_counts is None:
+            self._urgent = self._create_urgent()
 
     @property
     def urgent(self) -> ssl.SSLContext:
@@ -53,7 +56,7 @@ class SslContexts:
     def _create_urgent(self) -> ssl.SSLContext:
         context = self._create()
         # OpenSSL reports no error if it can no longer read the system's authorities.
-        if context.cert_store_stats() != self._certificate_counts:
+        if _certificate_counts(context) != self._certificate_counts:
             return self.ordinary
         context.set_alpn_protocols(URGENT_PROTOCOLS)
         return context
@@ -144,6 +147,14 @@ class TlsFiles:
                 return SslContexts(authorities, ordered, key, has_one_curve)
             except OSError:
                 raise unusable from error
+
+
+def _certificate_counts(context: ssl.SSLContext) -> dict[str, int] | None:
+    """Return the numbers of loaded certificates, or None for a context of the `truststore` package, which cannot count them."""
+    try:
+        return context.cert_store_stats()
+    except NotImplementedError:
+        return None
 
 
 def _read(path: str) -> bytes:

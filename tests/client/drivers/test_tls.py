@@ -27,3 +27,11 @@ def test_an_urgent_connection_trusts_authorities_that_can_no_longer_be_read(file
     contexts = files.contexts()
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "missing"))
     assert contexts.ordinary.get_ca_certs() == contexts.urgent.get_ca_certs() != []
+
+
+def test_both_contexts_are_created_at_once_if_their_authorities_cannot_be_counted(files, monkeypatch, tmp_path):
+    monkeypatch.setattr(ssl.SSLContext, "cert_store_stats", Mock(side_effect=NotImplementedError))
+    contexts = files.contexts()
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "missing"))
+    assert contexts.urgent is not contexts.ordinary
+    assert contexts.ordinary.get_ca_certs() == contexts.urgent.get_ca_certs() != []
