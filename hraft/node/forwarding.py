@@ -67,6 +67,12 @@ class Forwarder:
         #: The highest index at which a leader has reported a forwarded command as committed. Any command that is forwarded from
         #: now on gets a higher index.
         self.committed_index = 0
+        self._questions_count = 0
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a forwarded command or question still waits for its result."""
+        return bool(self._applier.own_results.commands or self._questions_count)
 
     def propose(self, command: bytes, failed: Callable[..., Deferred[Any]], *arguments: Any) -> Deferred[Applied]:
         """Forward a command to the leader, and fire with its result.
@@ -94,7 +100,13 @@ class Forwarder:
 
         Fails with NotLeader, ProposalDropped or OutcomeUnknown, or with the error that the application's handler fails with.
         """
-        return self._track(self._ask(ForwardQuestion(question))).addCallbacks(lambda response: response.answer, _not_asked)
+        self._questions_count += 1
+        asking = self._track(self._ask(ForwardQuestion(question))).addBoth(self._question_ended)
+        return asking.addCallbacks(lambda response: response.answer, _not_asked)
+
+    def _question_ended(self, outcome: _Response) -> _Response:
+        self._questions_count -= 1
+        return outcome
 
     def join(self, request: ForwardJoin) -> Deferred[JoinOutcome]:
         """Ask the leader to add a node to the cluster."""

@@ -6,7 +6,7 @@ import time
 from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -57,6 +57,31 @@ class StoppingTests(SynchronousTestCase):
             member.writer.resume()
         cluster.run_until(lambda: stopped.is_over, "stopped")
         self.assertIsNone(outcome.error)
+
+    def test_a_follower_finishes_its_forwarded_writes(self) -> None:
+        written = [Outcome(self.follower.service.submit(set_command(f"k{n}", "v"))) for n in range(50)]
+        self.cluster.wait_for(self.follower.service.stopService())
+        self.assertEqual([(True, None)] * 50, [(outcome.is_over, outcome.error) for outcome in written])
+
+    def test_a_follower_finishes_its_reads(self) -> None:
+        read = Outcome(self.follower.service.confirm_read())
+        self.cluster.wait_for(self.follower.service.stopService())
+        self.assertEqual((True, None), (read.is_over, read.error))
+
+    def test_a_follower_finishes_its_questions_to_the_leader(self) -> None:
+        """Lease renewals travel as questions."""
+        self.leader.service.answer_questions(succeed)
+        asked = Outcome(self.follower.service.ask_leader(b"renew"))
+        self.cluster.wait_for(self.follower.service.stopService(), ELECTION_TIMEOUT_SECONDS / 2)
+        self.assertEqual(b"renew", asked.value)
+
+    def test_a_follower_waits_one_election_timeout_for_a_leader_that_cannot_commit(self) -> None:
+        for member in self.cluster.running():
+            if member is not self.follower:
+                member.writer.hang()
+        written = Outcome(self.follower.service.submit(set_command("a", "1")))
+        self.cluster.wait_for(self.follower.service.stopService(), 1.2 * ELECTION_TIMEOUT_SECONDS)
+        self.assertIsInstance(written.error, OutcomeUnknown)
 
     @pytest.mark.scenario("T6")
     def test_a_stop_does_not_wait_without_a_successor(self) -> None:
