@@ -9,9 +9,9 @@ from klein import Klein
 from twisted.web.http import parse_qs
 
 from hraft.cooperative_scheduler import Steps
-from hraft.http.messages import DONE, TEXT, Request, Response, go_json, headers_of
+from hraft.http.messages import DONE, JSON, TEXT, Request, Response, go_json, headers_of
 from hraft.http.problems import Problem
-from hraft.kv.commands import Delete
+from hraft.kv.commands import Delete, Set, SetMany
 from hraft.kv.results import Result
 from hraft.kv.store import KeyValueStore
 from hraft.web.bodies import STEP_BYTES, parse_pairs
@@ -32,6 +32,8 @@ _REFUSED = {
 }
 _EXISTS = headers_of(TEXT, (b"X-Hraft-Exists", b"true"))
 _MISSING = headers_of(TEXT, (b"X-Hraft-Exists", b"false"))
+_PATH_ADVICE = "POST ignores the key in the path, so use PUT /v1/kv/NAME to set that key"
+_KEY_NOT_SET = Response(200, headers_of(JSON), go_json({"warning": f"only the keys in the body were set; {_PATH_ADVICE}"}))
 
 
 class KeyApi:
@@ -76,9 +78,14 @@ class KeyApi:
             command = parse_pairs(request.body)
         except Problem as problem:
             if key:
-                problem.detail += "; POST ignores the key in the path, so use PUT /v1/kv/NAME to set that key"
+                problem.detail += f"; {_PATH_ADVICE}"
             raise
-        return DONE if command is None else Write(once(request, command), _done, is_forwarded=self._forward)
+        response = DONE
+        if key and not _sets_key(command, key):
+            response = _KEY_NOT_SET
+        if command is None:
+            return response
+        return Write(once(request, command), lambda _: response, is_forwarded=self._forward)
 
     @app.route("/key", methods=["DELETE"])
     @app.route("/key/<path:key>", methods=["DELETE"])
@@ -90,6 +97,12 @@ class KeyApi:
         if request.query:
             _check_parameters(request)
         return Write(once(request, Delete(_text(key).encode())), _done, is_forwarded=self._forward)
+
+
+def _sets_key(command: Set | SetMany | None, key: bytes) -> bool:
+    if isinstance(command, SetMany):
+        return key in dict(command.pairs)
+    return command is not None and command.key == key
 
 
 def _check_parameters(request: Request) -> None:

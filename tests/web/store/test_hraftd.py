@@ -22,7 +22,7 @@ from hraft.errors import (
 from hraft.http.messages import go_json
 from hraft.kv.commands import Delete, Set, SetMany
 from hraft.kv.results import Refused, Written, encode_result
-from hraft.web.bodies import STEP_BYTES
+from hraft.web.bodies import STEP_BYTES, parse_pairs
 from hraft.web.store.hraftd import _large
 from tests.support.web_doubles import ApiTestCase, FakeApplied, FakeLeaderHint
 
@@ -37,6 +37,29 @@ class WriteTests(ApiTestCase):
         ):
             _, body = self.answered(self.request(method, path, data=b"" if method == "GET" else b"red"), status)
             self.assertIn(b"/v1/kv", body)
+
+    def test_only_a_key_in_the_path_that_the_body_does_not_set_gets_a_warning(self) -> None:
+        for path, data, has_warning in (
+            ("/key/colour", b'{"value":"red"}', True),
+            ("/key/colour", b'{"key":"colour","value":"red"}', True),
+            ("/key/%FF", b'{"value":"red"}', True),
+            ("/key/colour", b'{"colour":"red"}', False),
+            ("/key/a%2F%C3%A9", '{"size":"1","a/é":"red"}'.encode(), False),
+            ("/key/", b'{"value":"red"}', False),
+            ("/key", b'{"value":"red"}', False),
+        ):
+            answer = self.request("POST", path, data=data)
+            self.assertEqual(parse_pairs(data), self.node.asked[-1].command)
+            self.node.asked[-1].answer.callback(FakeApplied(7, Written(1, 1)))
+            _, body = self.answered(answer, 200)
+            if has_warning:
+                self.assertIn("PUT /v1/kv/NAME", json.loads(body)["warning"])
+            else:
+                self.assertEqual(b"", body)
+
+    def test_an_empty_write_with_a_key_in_the_path_gets_the_warning(self) -> None:
+        _, body = self.answered(self.request("POST", "/key/colour", data=b"{}"), 200)
+        self.assertIn("warning", json.loads(body))
 
     def test_a_write_is_answered_when_it_is_applied(self) -> None:
         """200 means committed and applied, and nothing less."""
