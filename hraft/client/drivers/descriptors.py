@@ -7,6 +7,7 @@ checks it before it uses the socket again.
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 import select
@@ -23,12 +24,19 @@ from hraft.operating_system import IS_POSIX
 _CHECK_INTERVAL_SECONDS = 1.0
 #: For each socket, the id of the process that opened it, and its inode. This is not a WeakKeyDictionary, because its weakref
 #: callbacks are Python code, and an exception that a signal handler raises in such a callback is lost.
-_sockets: dict[ref[socket.socket], tuple[int, int | None]] = {}
+_sockets: dict[ref[socket.socket], tuple[int, os.stat_result]] = {}
 
 
 def adopt(opened: socket.socket) -> None:
     """Register a socket that the driver has just opened, so that `is_own` can check it later."""
-    _sockets[ref(opened, _sockets.pop)] = os.getpid(), _inode(opened)
+    if not IS_POSIX:  # On Windows, sockets are not file descriptors.
+        return
+    try:
+        _sockets[ref(opened, _sockets.pop)] = os.getpid(), os.fstat(opened.fileno())
+    except OSError as error:
+        if error.errno != errno.EBADF:
+            raise
+        opened.detach()  # The application has already closed the descriptor.
 
 
 def is_own(opened: socket.socket) -> bool:
@@ -38,21 +46,21 @@ def is_own(opened: socket.socket) -> bool:
     """
     known = _sockets.get(ref(opened))
     # A socket that is not registered yet was opened just now, so its descriptor is valid.
-    if known is None or (known[1] is not None and known[1] == _inode(opened)):
+    if known is None or refers_to(opened.fileno(), known[1]):
         return True
     opened.detach()
     return False
 
 
-def _inode(opened: socket.socket) -> int | None:
-    if not IS_POSIX:  # On Windows, sockets are not file descriptors.
-        return 0
+def refers_to(descriptor: int, identity: os.stat_result) -> bool:
+    """Return whether a file descriptor is still open, and refers to the file or socket for which `fstat` returned `identity`."""
     try:
-        return os.fstat(opened.fileno()).st_ino
+        current = os.fstat(descriptor)
     except OSError as error:
         if error.errno is None:  # Without an errno, the error is from a signal handler, not from `fstat`.
             raise
-        return None
+        return error.errno != errno.EBADF  # After an I/O error, the descriptor is still open, and must be closed.
+    return current.st_ino == identity.st_ino and current.st_dev == identity.st_dev
 
 
 def is_readable(opened: socket.socket, timeout_seconds: float) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from time import monotonic, sleep
 
+from hraft.client.drivers.descriptors import refers_to
 from hraft.client.drivers.forks import delaying_forks
 from hraft.operating_system import IS_LINUX
 from hraft.operating_system.files import (
@@ -73,7 +74,7 @@ def _created(path: str, flags: int = 0) -> Iterator[Callable[[], int]]:
     """
 
     def checked_descriptor() -> int:
-        if identity is not None and not _refers_to(descriptor, identity):
+        if identity is not None and not refers_to(descriptor, identity):
             raise OSError(errno.EBADF, "the program has closed the file")
         return descriptor
 
@@ -90,15 +91,6 @@ def _created(path: str, flags: int = 0) -> Iterator[Callable[[], int]]:
         yield checked_descriptor
     finally:
         os.close(checked_descriptor())
-
-
-def _refers_to(descriptor: int, identity: os.stat_result) -> bool:
-    try:
-        return os.path.samestat(identity, os.fstat(descriptor))
-    except OSError as error:
-        if error.errno is None:  # Without an errno, the error is from a signal handler, not from `fstat`.
-            raise
-        return error.errno != errno.EBADF  # After an I/O error, the descriptor is still open, and must be closed.
 
 
 @contextmanager
