@@ -222,6 +222,8 @@ def objection_in_handshake(credentials: CertificateAndKey, usage: x509.ObjectIde
 
 # --- error messages ---------------------------------------------------------------------------------
 
+CLOSED_BY_PEER = "closed by the other side"
+
 
 def explain_error(error: BaseException | None) -> str:
     """Return an explanation of a connection error, or the message of any other error."""
@@ -230,7 +232,7 @@ def explain_error(error: BaseException | None) -> str:
     if isinstance(error, ConnectError) and any(isinstance(each, Failure) for each in error.args):
         return "the connection failed"
     if isinstance(error, ConnectionDone | ConnectionLost):
-        return "closed by the other side"
+        return CLOSED_BY_PEER
     message = _openssl_message(error)
     if message is None:
         return str(error) or type(error).__name__

@@ -123,6 +123,15 @@ class SecuredPeersTests(PeersTestCase):
         self.assertEqual((b"", True, {}), (stranger.received, connection.is_over, node.transport._accepted.connections))
         self.assertEqual(["n1: refused a connection from 10.6.6.6: the received data is not TLS"], lines)
 
+    def test_the_log_explains_a_check_of_the_port(self) -> None:
+        node = self.network.node("n1")
+        lines = self.logged()
+        stranger, _ = self.secured.strangers(node)
+        stranger.transport.loseConnection()
+        self.network.flush()
+        [line] = lines
+        self.assertIn("has only tested the Raft port", line)
+
     def test_a_handshake_that_stalls(self) -> None:
         """It has as long as a hello has, and no longer."""
         node = self.network.node("n1")
