@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from functools import partial
 from typing import Final
 
 import click
@@ -14,40 +15,57 @@ from hraft.cli.store.bulk_write import check_permissions
 from hraft.cli.store.hints import hint_at_prefix
 from hraft.cli.store.history.listing import list_changes, shown_values
 from hraft.cli.store.history.reading import Selection, read_changes
-from hraft.cli.store.history.undo_plan import UndoPlan, UndoRefused, plan_undo
+from hraft.cli.store.history.undo_plan import ADVICE_FOR_RANGES, UndoPlan, UndoRefused, plan_undo
 from hraft.cli.store.history.undo_writing import write_reversals
+from hraft.cli.store.prefix_reading import read_each
 from hraft.client.client import Client
 from hraft.client.transactions import Put
 
 #: The number of changes that are shown if the user names no revision, and the number of obstacles in an error message.
 _SHOWN_COUNT: Final = 10
+_REVISION: Final = re.compile(r"[1-9][0-9]{0,17}")
 
 
 @click.command("undo")
 @click.argument("words", nargs=-1, metavar="[KEY] [REVISION]...")
-@click.option("--prefix", help="Put back the keys with this prefix, in place of one KEY.")
+@click.option("--prefix", help="Undo the changes of the keys with this prefix, in place of one KEY.")
 @click.option("--dry-run", "is_dry_run", is_flag=True, help="Print the keys that would change, and write nothing.")
-@click.option("--partial", "is_partial", is_flag=True, help="Skip the keys that cannot be put back, and put back the others.")
+@click.option("--partial", "is_partial", is_flag=True, help="Skip the changes that cannot be undone, and undo the others.")
 @pass_session
 def undo(session: Session, words: tuple[str, ...], prefix: str | None, is_dry_run: bool, is_partial: bool) -> None:
     """Undo the changes that each REVISION made to KEY, or to the keys with a prefix.
 
+    Each key gets the value that it had before its oldest named revision. A key that did not exist then is deleted.
     `hraft history` lists the revisions. Without a REVISION, this command only shows the latest changes, and exits with code 2.
 
-    Nothing is written, and the exit code is 5, if a key was changed again, has a lease, had one before the change, or is a job
-    checkpoint. To undo later changes as well, name their revisions, too. Keys that are already back are skipped, so a second run
-    is safe. Up to 128 keys are written atomically. No settings model is validated.
+    The history leaves out keys that expire, and increments in a recorded prefix. With --prefix, these changes stay, and the other
+    changes of their revision are undone.
+
+    Nothing is written, and the exit code is 5, if the history of the key or prefix has no change at a REVISION, or does not reach
+    back that far. Without --partial, the same happens in each of these cases:
+
+    A key was changed again, or its earlier value is no longer recorded. To undo later changes as well, name their revisions, too.
+
+    A key that the history lists has a lease now, had one before the change, or is an existing job checkpoint.
+
+    With --prefix, a key may be a counter: a revision that is not recorded has written only one integer. Pass that KEY instead.
+
+    Changes may be missing, because only a part of the prefix is recorded that far back.
+
+    The command also stops if another client changes one of the keys meanwhile. Keys that are already back are skipped, so a
+    second run is safe. Up to 128 keys are written atomically. No settings model is validated.
     """
     if prefix is None and words:
         name, *numbers = words
     else:
         name, numbers = prefix or "", list(words)
     if not name:
-        raise click.UsageError("pass a KEY, or a --prefix that is not empty, as in: hraft undo web/page_size 4712")
+        raise click.UsageError("pass a KEY, or a --prefix that is not empty, as in: hraft undo KEY REVISION")
     for number in numbers:
-        if not re.fullmatch(r"[1-9][0-9]{0,17}", number):
+        if not _REVISION.fullmatch(number):
             raise click.UsageError(
-                f"{number!r} is not a revision; pass one KEY or --prefix, and then numbers from `hraft history`"
+                f"{number!r} is not a revision; pass one KEY or --prefix, and then numbers from `hraft history`; "
+                f"{ADVICE_FOR_RANGES}"
             )
     selection = Selection(bytes_of(name), is_prefix=prefix is not None)
     if not numbers:
@@ -59,24 +77,34 @@ def undo(session: Session, words: tuple[str, ...], prefix: str | None, is_dry_ru
 
 
 def _suggest(session: Session, selection: Selection, name: str) -> None:
+    if not selection.is_prefix and _REVISION.fullmatch(name):
+        past = session.run(lambda client: read_changes(session, client, selection, is_enough=bool))
+        if not past.changes:
+            raise click.UsageError(f"pass a KEY or --prefix before the revision, as in: hraft undo KEY {name}")
     changes = session.run(lambda client: list_changes(session, client, selection, _SHOWN_COUNT))
     if not changes:
         hint_at_prefix(session, name, "undo --prefix", is_key=not selection.is_prefix)
-        session.note("nothing was written; pass a KEY or a --prefix, and then a revision")
-        return
-    newest = [change for change in changes if change.revision == changes[0].revision]
-    if len(newest) == 1:
-        selection = Selection(newest[0].key, is_prefix=False)
-    session.note(f"nothing was written; to undo the newest change: {selection.undo_command(session, [newest[0].revision])}")
+        advice = "pass a KEY or a --prefix, and then a revision"
+    elif selection.is_prefix:
+        # The newest change of a prefix is often a program's record, so only the user can choose the revision.
+        advice = (
+            "choose a revision, and run `hraft undo KEY REVISION`, or for all its keys with this prefix: "
+            f"{selection.undo_command(session, [])} REVISION"
+        )
+    else:
+        newest = changes[0]
+        effect = ", which deletes the key" if newest.old is None and not newest.had_lease else ""
+        advice = f"to undo the newest change{effect}: {selection.undo_command(session, [newest.revision])}"
+    session.note(f"nothing was written; {advice}")
 
 
 async def _undo(
     session: Session, client: Client, selection: Selection, revisions: set[int], is_dry_run: bool, is_partial: bool
 ) -> None:
     past = await read_changes(session, client, selection, min(revisions) - 1)
-    plan = await plan_undo(client, selection, past, revisions)
+    plan = await plan_undo(partial(read_each, client), selection, past, revisions)
     if plan.obstacles and not (is_partial and (plan.reversals or plan.unchanged_keys)):
-        raise _refusal(plan)
+        raise _refusal(plan, selection.undo_command(session, sorted(revisions)))
     for obstacle in plan.obstacles:
         session.warn(f"skipped: {obstacle}")
     for warning in plan.warnings:
@@ -85,14 +113,19 @@ async def _undo(
     if not is_dry_run:
         await write_reversals(session, client, selection, plan.reversals, past.revision)
     _print_result(session, plan, is_dry_run)
+    if selection.is_prefix:
+        session.note("keys that expire, and increments in a recorded prefix, are never put back")
 
 
-def _refusal(plan: UndoPlan) -> UndoRefused:
+def _refusal(plan: UndoPlan, command: str) -> UndoRefused:
     reasons = plan.obstacles[:_SHOWN_COUNT]
     if len(plan.obstacles) > _SHOWN_COUNT:
         reasons.append(f"and {len(plan.obstacles) - _SHOWN_COUNT} more")
     if plan.reversals:
-        reasons.append(f"--partial puts back the other {counted(len(plan.reversals), 'key')}")
+        reasons.append(f"--partial undoes the changes of the other {counted(len(plan.reversals), 'key')}")
+    if plan.overwritten_keys:
+        reasons.append("undo restores the value from before a revision, and deletes a key that the revision has created")
+        reasons.append(f"to undo later changes, too, add their revisions: {command} REVISION...")
     return UndoRefused(f"nothing was undone: {'; '.join(reasons)}")
 
 
@@ -109,9 +142,20 @@ def _print_result(session: Session, plan: UndoPlan, is_dry_run: bool) -> None:
     if plan.reversals:
         rows = [(shown(each.key), *shown_values(each.current, each.wanted)) for each in plan.reversals]
         printing.table(("KEY", "FROM", "TO"), rows)
-    line = f"{counted(len(plan.reversals), 'key')} {'would be put back' if is_dry_run else 'put back'}"
+    printing.line(_summary(plan, is_dry_run))
+
+
+def _summary(plan: UndoPlan, is_dry_run: bool) -> str:
+    deleted_count = sum(reversal.wanted is None for reversal in plan.reversals)
+    restored_count = len(plan.reversals) - deleted_count
+    would_be = "would be " if is_dry_run else ""
+    parts = []
+    if restored_count or not deleted_count:
+        parts.append(f"{counted(restored_count, 'key')} {would_be}put back")
+    if deleted_count:
+        parts.append(f"{counted(deleted_count, 'key')} {would_be}deleted")
     if plan.unchanged_keys:
-        line += f", {len(plan.unchanged_keys)} already back"
+        parts.append(f"{len(plan.unchanged_keys)} already back")
     if plan.obstacles:
-        line += f", {len(plan.obstacles)} skipped"
-    printing.line(line)
+        parts.append(f"{len(plan.obstacles)} skipped")
+    return ", ".join(parts)

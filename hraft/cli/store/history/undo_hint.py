@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 
 from hraft.cli.printing import print_error
 from hraft.cli.session import Session, bytes_of
 from hraft.cli.store.bulk_write import OnChange
 from hraft.cli.store.hints import folder_of, hint_at_backup, hint_at_export
-from hraft.cli.store.history.reading import Selection, read_changes
+from hraft.cli.store.history.reading import PastChanges, Selection, read_changes
 from hraft.cli.store.history.undo_plan import plan_undo
 from hraft.cli.store.history_budget import HistoryBudget
+from hraft.cli.store.prefix_reading import read_each
 from hraft.client.client import Client
+from hraft.client.results import KeyValue
 from hraft.errors import HraftError
 
 
@@ -39,6 +42,8 @@ async def hinting_at_undo(
                 elif len(keys) == 1 and b"\0" not in min(keys):
                     command = await _working_command(session, client, Selection(min(keys), is_prefix=False), revisions)
     finally:
+        if revisions and work == "deletion" and not session.printing.is_json:
+            session.note("keys that expire cannot be put back")
         if command is not None:
             print_error(f"hraft: to undo this {work}:")
             print_error(f"  {command}")
@@ -55,5 +60,19 @@ async def _working_command(session: Session, client: Client, selection: Selectio
     # No argument of a command can contain a NUL byte.
     if len(changed_keys) == 1 and b"\0" not in min(changed_keys) and revisions[0] > past.since_revision:
         selection = Selection(changed_keys.pop(), is_prefix=False)
-    plan = await plan_undo(client, selection, past, named)
+    # The history omits increments and keys that expire. So it has the current values only if no other client has written.
+    is_only_writer = len(named) == past.revision - revisions[0] + 1
+    read_keys = partial(_as_written, past) if is_only_writer else partial(read_each, client)
+    plan = await plan_undo(read_keys, selection, past, named)
     return None if plan.obstacles else selection.undo_command(session, revisions)
+
+
+async def _as_written(past: PastChanges, keys: list[bytes]) -> AsyncIterator[tuple[bytes, KeyValue | None]]:
+    """Yield each key as its newest change has left it. The fields that a plan does not use are 0."""
+    newest = {change.key: change for change in reversed(past.changes)}
+    for key in keys:
+        change = newest[key]
+        if change.new is None:
+            yield key, None
+        else:
+            yield key, KeyValue(key, change.new, create_revision=0, mod_revision=change.revision, version=0, lease=None)

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection
-from typing import NamedTuple
+from collections.abc import AsyncIterator, Callable, Collection
+from typing import Final, NamedTuple, TypeAlias
 
 from hraft import limits
 from hraft.cli.store.history.reading import PastChange, PastChanges, Selection
 from hraft.cli.store.key_files.entries import quoted
-from hraft.cli.store.prefix_reading import read_each
 from hraft.client.checkpoints import is_checkpoint
-from hraft.client.client import Client
 from hraft.client.results import KeyValue
 from hraft.errors import HraftError
 from hraft.kv.counters import number_in
+
+ADVICE_FOR_RANGES: Final = "to reset a prefix to a revision, use `hraft export --revision`: docs/recovery.md#from-a-backup"
+#: A function that yields each of the given keys with its record, or with None if the key does not exist.
+ReadKeys: TypeAlias = Callable[[list[bytes]], AsyncIterator[tuple[bytes, KeyValue | None]]]
 
 
 class UndoRefused(HraftError):
@@ -38,31 +40,41 @@ class UndoPlan(NamedTuple):
     warnings: list[str]
     #: The keys that already have their earlier values.
     unchanged_keys: list[bytes]
+    #: The keys whose obstacle is a later revision that the user has not named.
+    overwritten_keys: list[bytes]
 
 
-async def plan_undo(client: Client, selection: Selection, past: PastChanges, revisions: Collection[int]) -> UndoPlan:
+async def plan_undo(read_keys: ReadKeys, selection: Selection, past: PastChanges, revisions: Collection[int]) -> UndoPlan:
     """Read the keys that `revisions` have changed, and return the plan. Raises UndoRefused if a revision has no change.
 
     `past` must have all changes from the oldest of these revisions on.
     """
     keys_counts = Counter(change.revision for change in past.changes)
     if unknown := sorted(set(revisions) - set(keys_counts)):
-        raise UndoRefused(f"nothing was undone: {_why_unknown(selection, past, unknown[0])}")
-    plan = UndoPlan([], [], [], [])
+        reason = _why_unknown(selection, past, unknown[0])
+        if not selection.is_prefix and selection.name.isdigit():
+            reason += f"; if {selection.name.decode()} is a revision, pass a KEY or --prefix before it"
+        elif len(revisions) > 1 and min(revisions) > past.since_revision:
+            reason += f"; {ADVICE_FOR_RANGES}"
+        raise UndoRefused(f"nothing was undone: {reason}")
+    plan = UndoPlan([], [], [], [], [])
     if min(revisions) <= past.since_revision:
         plan.obstacles.append(
             f"changes of revision {min(revisions)} may be missing, because only a part of {quoted(selection.name)} is "
             "recorded that far back; pass a recorded prefix"
         )
     changes_by_key = _since_first_named(past.changes, revisions)
-    async for key, stored in read_each(client, sorted(changes_by_key)):
+    async for key, stored in read_keys(sorted(changes_by_key)):
         changes = changes_by_key[key]
         current = None if stored is None else stored.value
         if stored is not None and stored.lease is not None:
             plan.obstacles.append(f"{quoted(key)} has a lease")
         elif current == changes[0].old and not changes[0].is_dropped:
             plan.unchanged_keys.append(key)
-        elif reason := _obstacle(changes, stored, revisions, past.revision):
+        elif later := _later_revisions(changes, stored, revisions, past.revision):
+            plan.obstacles.append(f"{quoted(key)} was changed again, at {later}")
+            plan.overwritten_keys.append(key)
+        elif reason := _obstacle(changes, stored):
             plan.obstacles.append(f"{quoted(key)} {reason}")
         else:
             may_be_counter = any(keys_counts[change.revision] == 1 and _may_be_increment(change) for change in changes)
@@ -103,17 +115,25 @@ def _since_first_named(changes: list[PastChange], revisions: Collection[int]) ->
     return by_key
 
 
-def _obstacle(changes: list[PastChange], stored: KeyValue | None, revisions: Collection[int], read_revision: int) -> str:
-    """Return why a key cannot be put back, or an empty string. `read_revision` is the revision at which `changes` were read."""
+def _later_revisions(changes: list[PastChange], stored: KeyValue | None, revisions: Collection[int], read_revision: int) -> str:
+    """Describe a key's revisions that the user has not named, or return an empty string.
+
+    `read_revision` is the revision at which `changes` were read.
+    """
     # Equal values prove nothing: a job's key may have been put back, and then deleted again by the worker that ran the job.
     later = [change.revision for change in changes if change.revision not in revisions]
     if stored is not None and stored.mod_revision > read_revision:
         later.append(stored.mod_revision)
-    if later:
-        named = " ".join(map(str, later[: limits.JOURNAL_CHANGES_COUNT]))
-        if len(later) > limits.JOURNAL_CHANGES_COUNT:
-            named += " …"
-        return f"was changed again, at revision{'s' if len(later) > 1 else ''} {named} (name later revisions to undo them, too)"
+    if not later:
+        return ""
+    named = " ".join(map(str, later[: limits.JOURNAL_CHANGES_COUNT]))
+    if len(later) > limits.JOURNAL_CHANGES_COUNT:
+        named += " …"
+    return f"revision{'s' if len(later) > 1 else ''} {named}"
+
+
+def _obstacle(changes: list[PastChange], stored: KeyValue | None) -> str:
+    """Return why a key cannot be put back although all its revisions are named, or an empty string."""
     if any(change.is_dropped for change in changes):
         return "was changed again so often that its earlier value is no longer recorded"
     if any(change.had_lease for change in changes):

@@ -25,7 +25,7 @@ async def write_reversals(
         session.warn("the changes do not fit into one transaction, so programs can see a partial undo until it has finished")
     absent_keys = _AbsentKeys(session, client, selection, reversals, read_revision)
     await absent_keys.check()
-    with reporting(session, len(reversals), "put back", "put back") as tally:
+    with reporting(session, len(reversals), "undo", "put back or deleted") as tally:
         try:
             for part in parts:
                 tally.pending_count = len(part)

@@ -83,7 +83,7 @@ def test_an_undo_never_overwrites_a_change_that_it_was_not_given(seed, monkeypat
 def test_a_revision_is_put_back_atomically_and_only_once(node):
     set_all(node, ["p/a", "p/b"], "old")
     wrong = node.apply(Transaction((), (Put(b"p/a", b"x"), DeleteRange(b"p/b"), Put(b"p/c", b"x"), Put(b"q", b"x"))))
-    assert "3 keys would be put back" in node.hraft("undo", *PREFIX, wrong, "--dry-run")[1]
+    assert "2 keys would be put back, 1 key would be deleted" in node.hraft("undo", *PREFIX, wrong, "--dry-run")[1]
     for changed_count in (3, 0):
         code, printed, _ = node.hraft("undo", *PREFIX, wrong, is_json=True)
         assert (0, changed_count) == (code, json.loads(printed.splitlines()[-1])["changed"])
@@ -174,7 +174,7 @@ def test_partial_skips_and_names_leases_checkpoints_and_later_changes(node):
     node.apply(Transaction((), (Put(b"p/had", b"x", lease=12),)))
     wrong = set_all(node, ["p/had", "p/has", "p/job/once", "p/later", "p/free"], "2027")
     node.apply(Transaction((), (Put(b"p/has", b"x", lease=12), Put(b"p/later", b"x"))))
-    assert "--partial puts back the other 1 key" in refusal(node, *PREFIX, wrong)
+    assert "--partial undoes the changes of the other 1 key" in refusal(node, *PREFIX, wrong)
     errors = node.hraft("undo", *PREFIX, wrong, "--partial")[2]
     assert ["p/had", "p/has", "p/job/once", "p/later"] == list(node.contents())
     assert all(f"skipped: '{key}'" in errors for key in node.contents())
@@ -229,13 +229,94 @@ def test_a_key_or_a_prefix_and_a_revision_are_required(node, words):
     assert (2, 4) == (node.hraft("undo", *words)[0], node.revision)
 
 
-def test_without_a_revision_the_command_for_the_newest_change_is_shown(node):
+def test_without_a_revision_the_command_for_the_newest_change_of_one_key_is_shown(node):
     node.write("p/a", "20")
     wrong = node.write("p/a", "50")
-    _, printed, errors = node.hraft("undo", *PREFIX)
+    _, printed, errors = node.hraft("undo", "p/a")
     assert (wrong, True) == (node.revision, "20\t50" in printed)
     node.hraft(*shlex.split(errors.partition("newest change: hraft ")[2]))
     assert {"p/a": "20"} == node.contents()
+
+
+def offered_words(errors):
+    return shlex.split(errors.rpartition(": hraft ")[2])
+
+
+@pytest.mark.parametrize("orders", [["p/orders/1"], ["p/orders/2"], ["p/orders/2", "p/orders/3"]])
+def test_the_command_that_is_offered_for_a_prefix_cannot_change_a_programs_newest_record(node, orders):
+    node.write("p/orders/1", "open")
+    wrong = node.write("p/price", "cheap")
+    newest = set_all(node, orders, "paid")
+    words = offered_words(node.hraft("undo", *PREFIX)[2])
+    assert (2, newest) == (node.hraft(*words)[0], node.revision)
+    node.hraft(*words[:-1], wrong)
+    assert {"p/orders/1", *orders} == set(node.contents())
+
+
+def test_the_offer_for_a_new_key_says_that_it_deletes_the_key(node):
+    node.write("p/a", "x")
+    assert "deletes the key" in node.hraft("undo", "p/a")[2]
+    node.write("p/a", "y")
+    assert "deletes the key" not in node.hraft("undo", "p/a")[2]
+
+
+@pytest.mark.parametrize("selection", [["p/a"], PREFIX])
+def test_the_user_has_to_choose_the_later_revisions_after_a_refusal(node, selection):
+    node.write("p/a", "x")
+    wrong, later = node.write("p/a", "y"), node.write("p/a", "z")
+    errors = refusal(node, *selection, wrong)
+    assert "from before" in errors
+    words = offered_words(errors)
+    assert (2, later) == (node.hraft(*words)[0], node.revision)
+    node.hraft(*words[:-1], later)
+    assert {"p/a": "x"} == node.contents()
+
+
+def test_a_deletion_is_counted_as_a_deletion(node):
+    wrong = node.write("p/a", "x")
+    for summary in ("1 key deleted", "0 keys put back, 1 already back"):
+        assert summary == node.hraft("undo", "p/a", wrong)[1].splitlines()[-1]
+
+
+@pytest.mark.parametrize("options", [[], ["--dry-run"]])
+def test_a_prefix_gets_one_note_about_the_changes_that_are_left_out(node, options):
+    node.apply(Transaction((), (Put(b"p/a", b"x"), Put(b"p/token", b"x", lease=12))))
+    wrong = node.apply(Transaction((), (DeleteRange(b"p/", b"p0"),)))
+    code, _, errors = node.hraft("undo", *PREFIX, wrong, *options)
+    assert (0, 1) == (code, errors.count("keys that expire, and increments in a recorded prefix"))
+    assert "" == node.hraft("undo", "p/a", wrong, *options)[2]
+
+
+def test_a_range_of_revisions_points_to_an_export(node):
+    revisions = [node.write(key, "x") for key in ("p/a", "q", "p/b")]
+    assert "hraft export --revision" in refusal(node, *PREFIX, *revisions)
+    assert "hraft export --revision" in node.hraft("undo", *PREFIX, "4..6")[2]
+
+
+@pytest.mark.parametrize("name", ["rollback", "revert"])
+def test_other_names_point_to_undo_and_write_nothing(node, name):
+    code, _, errors = node.hraft(name, "p/a", node.write("p/a", "x"))
+    assert (2, True, []) == (code, "`hraft undo`" in errors, node.requests)
+
+
+def test_a_revision_without_a_key_is_explained(node):
+    first, second = node.write("p/a", "x"), node.write("p/a", "y")
+    errors = node.hraft("undo", first)[2]
+    assert f"hraft undo KEY {first}" in errors
+    assert "no changes were found" not in errors
+    assert "pass a KEY or --prefix before" in refusal(node, first, second)
+
+
+def test_a_key_can_be_a_number(node):
+    node.write("2052", "x")
+    node.hraft(*offered_words(node.hraft("undo", "2052")[2]))
+    assert node.store.get(b"2052") is None
+
+
+def test_the_help_lists_each_reason_for_a_refusal(node):
+    text = " ".join(node.hraft("undo", "--help")[1].split())
+    reasons = ["changed again", "lease", "checkpoint", "may be a counter", "may be missing", "no longer recorded", "no change"]
+    assert [] == [reason for reason in reasons if reason not in text]
 
 
 @pytest.mark.slow
