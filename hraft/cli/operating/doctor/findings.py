@@ -26,7 +26,7 @@ class Finding:
     level: Level
     #: The name of the check, such as "disk".
     check: str
-    #: What was checked: one or more nodes, a directory, or "all" for the whole cluster.
+    #: What was checked: one or more nodes, a directory, a recorded prefix, or "all" for the whole cluster.
     subject: str
     _: KW_ONLY
     #: A description of what the check has observed.
