@@ -165,3 +165,38 @@ def test_a_limited_reader_sees_the_author_and_the_difference_but_cannot_restore(
     assert "--enable" not in reader.text("#value-history")
     assert reader.page.is_hidden(RESTORE)
     assert 360 == reader.page.evaluate("document.documentElement.scrollWidth")
+
+
+def test_a_busy_key_does_not_hide_the_other_keys_of_a_folder(node, tab):
+    for number in range(60):
+        put(node, f"web/setting{number}", b"x")
+    put(node, "web/poll", *(b"%d" % number for number in range(120)))
+    tab.page.click(LATEST_CHANGES)
+    tab.wait_for("#folder-history", "117 more changes of web/poll")
+    assert "hraft history --limit 120 web/poll" in tab.text("#folder-history")
+    assert 50 == tab.page.locator("#folder-history li").count()
+    tab.page.click("#folder-history :text-is('Older changes')")
+    tab.wait_for("#folder-history", "web/setting0")
+    assert 63 == tab.page.locator("#folder-history li").count()
+    assert tab.page.is_hidden("#folder-history :text-is('Older changes')")
+    open_history(tab, "web/poll")
+    assert 50 == tab.page.locator("#value-history li").count()
+
+
+def test_a_second_difference_is_announced_and_shown_on_request(node, tab):
+    middle = "".join(map(str, range(100)))
+    put(node, "db", *(f"{pool} {middle} {end}".encode() for pool, end in [(1, "before"), (500, "before"), (2, EVIL)]))
+    open_history(tab, "db")
+    assert 1 == tab.text("#value-history").count("More differs")
+    tab.page.click("#value-history summary:has-text('More differs')")
+    for text in (f"500 {middle} before", f"2 {middle} {EVIL}"):
+        tab.wait_for("#value-history", text)
+
+
+def test_a_stray_keystroke_does_not_discard_a_restored_binary_value(node, tab):
+    put(node, "logo", b"\xff", b"x")
+    open_history(tab, "logo")
+    tab.page.click(RESTORE)
+    tab.page.keyboard.press("a")
+    save(tab)
+    assert "/w==" == node.ask("GET", "/v1/kv/logo").json().get("value_base64")

@@ -5,6 +5,11 @@ import { ask } from './keys.js';
 import { bytesOf, hex, inQuery, shownKey, visible } from './names.js';
 
 const PAGE_CHANGES_COUNT = 50;
+// Larger pages are read to get past the changes of a busy key.
+const LARGE_PAGE_CHANGES_COUNT = 1000;
+// The list of a prefix shows this many changes of each key. The older ones are counted, for `COUNTED_KEYS_COUNT` keys at most.
+const CHANGES_PER_KEY_COUNT = 3;
+const COUNTED_KEYS_COUNT = 5;
 // A revision that has changed more keys is folded into one line.
 const UNFOLDED_KEYS_COUNT = 5;
 const SHOWN_CHARACTERS_COUNT = 120;
@@ -17,9 +22,10 @@ export class Changes {
     this.buttonFor = buttonFor;
     this.asked = 0;
     this.list = make('ol');
-    this.older = make('button', { type: 'button', textContent: 'Older changes', hidden: true, onclick: () => this.readPage() });
+    this.omitted = make('div', { className: 'quiet' });
+    this.older = make('button', { type: 'button', textContent: 'Older changes', hidden: true, onclick: () => this.showMore() });
     this.note = make('p', { className: 'quiet', attributes: { role: 'status' } });
-    container.append(this.list, this.older, this.note);
+    container.append(this.list, this.omitted, this.older, this.note);
   }
 
   // Empty the list, and ignore the responses that are still pending.
@@ -27,7 +33,10 @@ export class Changes {
     this.asked += 1;
     this.changes = [];
     this.position = '';
+    this.lastPage = { more: true };
+    this.shownCount = 0;
     this.list.replaceChildren();
+    this.omitted.replaceChildren();
     this.older.hidden = true;
     this.note.textContent = note;
   }
@@ -40,31 +49,61 @@ export class Changes {
     }
     this.clear('Reading the history…');
     this.name = name;
-    this.path = `v1/history?${kind}=${inQuery(name)}&limit=${PAGE_CHANGES_COUNT}`;
-    this.readPage();
+    this.perKeyCount = kind === 'prefix' ? CHANGES_PER_KEY_COUNT : Infinity;
+    this.path = `v1/history?${kind}=${inQuery(name)}`;
+    this.showMore();
   }
 
-  async readPage() {
+  // Show the next changes, and read as many pages as that takes.
+  async showMore() {
     const turn = ++this.asked;
-    let page;
-    try {
-      page = await ask(this.path + this.position);
-    } catch (error) {
-      if (turn === this.asked) this.note.textContent = `The history could not be read: ${error.message}.`;
-      return;
+    const wantedCount = this.shownCount + PAGE_CHANGES_COUNT;
+    let { revisions, busyKeys } = fold(this.changes, this.perKeyCount);
+    while (this.lastPage.more && revisions.flat().length < wantedCount) {
+      let page;
+      try {
+        page = await ask(`${this.path}&limit=${busyKeys.length ? LARGE_PAGE_CHANGES_COUNT : PAGE_CHANGES_COUNT}${this.position}`);
+      } catch (error) {
+        if (turn === this.asked) this.note.textContent = `The history could not be read: ${error.message}.`;
+        return;
+      }
+      if (turn !== this.asked) return;
+      this.addPage(page);
+      ({ revisions, busyKeys } = fold(this.changes, this.perKeyCount));
+      if (!busyKeys.length) break;
     }
-    if (turn !== this.asked) return;
+    const { more } = this.lastPage;
+    const oldestRevision = revisions.flat()[wantedCount - 1]?.revision ?? 0;
+    const shown = revisions.filter(([change]) => change.revision >= oldestRevision);
+    this.shownCount = shown.flat().length;
+    this.list.replaceChildren(...shown.map((changes) => this.item(changes, more && changes.at(-1) === this.changes.at(-1))));
+    this.omitted.replaceChildren(...this.omittedLines(busyKeys));
+    this.older.hidden = !more && shown.length === revisions.length;
+    this.note.replaceChildren(reachOf(this.lastPage, shown.flat()), ...recordingHint(this.lastPage, shown.flat(), this.name));
+  }
+
+  addPage(page) {
+    this.lastPage = page;
     this.changes.push(...page.changes);
-    const revisions = byRevision(this.changes);
-    if (page.more) {
-      const last = this.changes.at(-1);
-      // Skip the rest of a large revision. Otherwise one import could fill a hundred pages.
-      last.isRestSkipped = revisions.at(-1).length >= PAGE_CHANGES_COUNT;
-      this.position = `&before=${last.revision}${last.isRestSkipped ? '' : `&after=${inQuery(last)}`}`;
-    }
-    this.list.replaceChildren(...revisions.map((changes) => this.item(changes, page.more && changes === revisions.at(-1))));
-    this.older.hidden = !page.more;
-    this.note.replaceChildren(reachOf(page, this.changes), ...recordingHint(page, this.name));
+    if (!page.more) return;
+    const last = this.changes.at(-1);
+    // Skip the rest of a large revision. Otherwise one import could fill a hundred pages.
+    last.isRestSkipped = this.changes.at(-PAGE_CHANGES_COUNT)?.revision === last.revision;
+    this.position = `&before=${last.revision}${last.isRestSkipped ? '' : `&after=${inQuery(last)}`}`;
+  }
+
+  // Return the lines that count the changes which the list leaves out.
+  omittedLines(busyKeys) {
+    const lines = busyKeys.slice(0, COUNTED_KEYS_COUNT).map(({ change, shownCount, omittedCount }) => {
+      const count = `${this.lastPage.more ? 'At least ' : ''}${countOf(omittedCount, 'more change', 'more changes')}`;
+      // The command names only a key that needs no quoting in a shell.
+      const argument = change.key?.match(/^[\w/][\w/.:-]*$/)?.[0] ?? 'KEY';
+      const command = make('code', {}, `hraft history --limit ${shownCount + omittedCount} ${argument}`);
+      return make('p', {}, `${count} of `, this.buttonFor(change), '. Open the key, or run ', command);
+    });
+    const othersCount = busyKeys.length - lines.length;
+    if (othersCount) lines.push(make('p', {}, `Changes of ${countOf(othersCount, 'other key', 'other keys')} are also left out.`));
+    return lines;
   }
 
   // Return the list item for the changes of one revision. `mayContinue` is true if the next page may have more of them.
@@ -81,6 +120,25 @@ export class Changes {
   }
 }
 
+// Group the changes by revision, and leave out each revision whose keys all have `perKeyCount` newer changes. Return the other
+// revisions, and the counts for the keys that were left out, busiest first.
+function fold(changes, perKeyCount) {
+  const revisions = [];
+  const keys = new Map();
+  for (const group of byRevision(changes)) {
+    const counts = group.map((change) => {
+      const id = `${change.key_base64} ${change.key}`;
+      if (!keys.has(id)) keys.set(id, { change, shownCount: 0, omittedCount: 0 });
+      return keys.get(id);
+    });
+    const isShown = group.at(-1).isRestSkipped || counts.some((each) => each.shownCount < perKeyCount);
+    if (isShown) revisions.push(group);
+    for (const each of counts) each[isShown ? 'shownCount' : 'omittedCount'] += 1;
+  }
+  const busyKeys = [...keys.values()].filter((each) => each.omittedCount).sort((a, b) => b.omittedCount - a.omittedCount);
+  return { revisions, busyKeys };
+}
+
 function byRevision(changes) {
   const groups = [];
   for (const change of changes) {
@@ -91,7 +149,7 @@ function byRevision(changes) {
 }
 
 function reachOf(page, changes) {
-  const sentences = changes.length ? [] : ['No changes were found. Keys with a lease are left out.'];
+  const sentences = changes.length ? [] : ['No changes were found. Keys with a lease are left out, and so are increments in a recorded prefix.'];
   if (page.since_revision) sentences.push(`The history reaches back to revision ${page.since_revision + 1}.`);
   else sentences.push('The history reaches back to the first revision.');
   const limited = changes.find((change) => change.at_limit);
@@ -99,7 +157,7 @@ function reachOf(page, changes) {
   return sentences.join(' ');
 }
 
-function recordingHint({ journals, changes }, name) {
+function recordingHint({ journals }, changes, name) {
   if (journals.some(({ prefix }) => name.key?.startsWith(prefix))) {
     if (changes.every((change) => change.source === 'journal')) return [];
     return [' Users and times are kept only for the latest changes since ', make('code', {}, '--enable'), '.'];
@@ -114,32 +172,54 @@ function valuesOf(change) {
   if (change.dropped) return make('p', { className: 'quiet' }, 'The values are no longer kept.');
   const before = change.old ?? (change.old_base64 && bytesOf(change.old_base64));
   const after = change.new ?? (change.new_base64 && bytesOf(change.new_base64));
-  return make(
-    'dl',
-    {},
-    make('dt', { className: 'quiet' }, 'Old'),
-    make('dd', {}, ...excerpt(before, after, change.had_lease ? 'had a lease' : 'did not exist')),
-    make('dt', { className: 'quiet' }, 'New'),
-    make('dd', {}, ...excerpt(after, before, change.expires ? 'expires' : 'deleted')),
-  );
+  const list = (oldRange, newRange) =>
+    make(
+      'dl',
+      {},
+      make('dt', { className: 'quiet' }, 'Old'),
+      make('dd', {}, ...excerpt(before, oldRange, change.had_lease ? 'had a lease' : 'did not exist')),
+      make('dt', { className: 'quiet' }, 'New'),
+      make('dd', {}, ...excerpt(after, newRange, change.expires ? 'expires' : 'deleted')),
+    );
+  const oldRange = shownRange(before, after);
+  const newRange = shownRange(after, before);
+  if (!oldRange.isCut && !newRange.isCut) return list(oldRange, newRange);
+  const differsMore = before && after && !(endsWith(before, after.slice(newRange.end)) && endsWith(after, before.slice(oldRange.end)));
+  const details = make('details', {}, make('summary', {}, differsMore ? 'More differs: show in full' : 'Show in full'));
+  // The values can be large, so they are rendered only on request.
+  const whole = { start: 0, end: Infinity };
+  details.addEventListener('toggle', () => details.append(list(whole, whole)), { once: true });
+  return make('div', {}, list(oldRange, newRange), details);
 }
 
-// Return the elements that show `value`, which is a string, bytes or undefined. A long value is shown from just before its first
-// difference from `other`.
-function excerpt(value, other, wordsIfAbsent) {
-  const remark = (words) => make('em', { className: 'quiet' }, words);
-  if (!value) return [remark(value === '' ? 'empty' : wordsIfAbsent)];
-  const isText = typeof value === 'string';
-  const width = isText ? 1 : 3; // A byte is shown as two digits and a space.
+// Return whether a string or an array of bytes ends with `rest`.
+function endsWith(value, rest) {
+  for (let place = 1; place <= rest.length; place += 1) {
+    if (value.at(-place) !== rest.at(-place)) return false;
+  }
+  return true;
+}
+
+// Return the part of `value` to show. A long value is shown from just before its first difference from `other`.
+function shownRange(value = '', other = '') {
+  const width = typeof value === 'string' ? 1 : 3; // A byte is shown as two digits and a space.
   const shownCount = SHOWN_CHARACTERS_COUNT / width;
   let start = 0;
-  if (other && Math.max(value.length, other.length) > shownCount) {
+  if (Math.max(value.length, other.length) > shownCount) {
     while (start < value.length && value[start] === other[start]) start += 1;
     start = Math.max(0, start - CONTEXT_CHARACTERS_COUNT / width);
   }
-  const part = value.slice(start, start + shownCount);
+  return { start, end: start + shownCount, isCut: start > 0 || value.length > shownCount };
+}
+
+// Return the elements that show a part of `value`, which is a string, bytes or undefined.
+function excerpt(value, { start, end }, wordsIfAbsent) {
+  const remark = (words) => make('em', { className: 'quiet' }, words);
+  if (!value) return [remark(value === '' ? 'empty' : wordsIfAbsent)];
+  const isText = typeof value === 'string';
+  const part = value.slice(start, end);
   // Cutting a string can split a surrogate pair, such as an emoji. The remaining half is removed.
   const text = isText ? visible(part.replace(/\p{Surrogate}/gu, '')).replace(/ $/, '\\x20') : hex(part);
-  const code = make('code', {}, start ? '…' : '', text, start + shownCount < value.length ? '…' : '');
+  const code = make('code', {}, start ? '…' : '', text, end < value.length ? '…' : '');
   return isText ? [code] : [remark(`${countOf(value.length, 'byte', 'bytes')} `), code];
 }

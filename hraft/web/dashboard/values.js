@@ -85,7 +85,8 @@ export class Values {
     byId('value-save').disabled = false;
     this.disarm();
     this.dialog.scrollTop = 0;
-    byId('value-text').focus();
+    // One keystroke in the empty textarea would discard a binary value.
+    byId(this.restoredBase64 ? 'value-save' : 'value-text').focus();
   }
 
   // Put a value into the editor. A binary value is passed as `base64`, and is shown above the empty textarea.

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
+from typing import Any, Final
 
 import click
 
@@ -18,6 +20,8 @@ from hraft.client.wire.encoding import query_of
 from hraft.client.wire.messages import Request
 from hraft.errors import HraftError
 
+_OLD_BACKUPS: Final = "`hraft backup` of 0.9 fails from now on; upgrade hraft on each machine that makes backups"
+
 
 @click.command("history")
 @click.argument("key", required=False)
@@ -32,14 +36,14 @@ def history(
 ) -> None:
     """List the latest changes of KEY or of a prefix, newest first. Exit code 1 if there are none.
 
-    `hraft undo` reverts a change. Without KEY and --prefix, this command lists the recorded prefixes.
+    `hraft undo` reverts a change. Without KEY and --prefix, this command lists the recorded prefixes and their sizes.
 
     By default, the changes come from the last 50,000 events of the whole store, and have no user and no time. After an admin has
     passed --enable, the cluster keeps the last 20 changes of each key with the prefix, with user and time. Up to eight prefixes
     can be recorded, each in 8 MiB. Increments are not recorded, and values that expire are never listed.
 
-    Long values are cut to their first difference, and a revision with many keys is shown as one line. --json prints each change
-    in full.
+    Long values are cut to their first difference, and a revision with many keys is shown as one line. For a prefix, the newest
+    three changes of each key are shown, and its older ones are counted. --json prints each change in full.
     """
     if key is not None and prefix is not None:
         raise click.UsageError("pass either a KEY or a --prefix")
@@ -69,15 +73,17 @@ def _list_prefixes(session: Session) -> None:
             session.printing.document(journal)
         return
     if journals:
-        rows = [
-            (shown(each["prefix"].encode()), str(each["since_revision"] + 1), shown_time(each["oldest_time_seconds"]))
-            for each in journals
-        ]
-        session.printing.table(("PREFIX", "FROM REVISION", "OLDEST CHANGE"), rows)
+        session.printing.table(("PREFIX", "FROM REVISION", "OLDEST CHANGE", "SIZE"), map(_journal_row, journals))
     else:
         session.note("no prefix that you may read is recorded; an admin runs: hraft history --prefix PREFIX --enable")
     session.note(f"outside recorded prefixes, the history reaches back to revision {page['since_revision'] + 1}")
     session.note("to list changes, run `hraft history KEY` or `hraft history --prefix PREFIX`")
+
+
+def _journal_row(journal: dict[str, Any]) -> tuple[str, ...]:
+    size_bytes = journal.get("size_bytes")  # A node of hraft 0.10 does not report the size.
+    size = "-" if size_bytes is None else f"{size_bytes / 2**20:.1f} MiB"
+    return shown(journal["prefix"].encode()), str(journal["since_revision"] + 1), shown_time(journal["oldest_time_seconds"]), size
 
 
 def _enable(session: Session, prefix: str) -> None:
@@ -86,7 +92,12 @@ def _enable(session: Session, prefix: str) -> None:
             await _write(session, client, "PUT", prefix)
         except (OutcomeUnknown, Unavailable):
             session.warn("a downgrade to hraft 0.9 may no longer be possible: `hraft status` then shows the feature level 3")
+            session.warn(f"if the prefix is recorded, {_OLD_BACKUPS}")
             raise
+        # The prefix is recorded now, so a failure of this check must not fail the command.
+        with suppress(HraftError):
+            if not await client.count(bytes_of(prefix)):
+                session.warn(f"no key begins with {prefix!r}; if the prefix is mistyped, stop recording it with --erase")
 
     if "*" in prefix:
         raise click.UsageError("* is not a wildcard; pass only the beginning of the keys, such as --prefix web/")
@@ -96,6 +107,7 @@ def _enable(session: Session, prefix: str) -> None:
     else:
         session.printing.line(f"recording the last {limits.JOURNAL_CHANGES_COUNT} changes of each key below {prefix!r}")
     session.note("a downgrade of this cluster to hraft 0.9 is no longer possible")
+    session.note(_OLD_BACKUPS)
 
 
 def _erase(session: Session, prefix: str, is_agreed: bool) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from datetime import datetime, timezone
 from itertools import groupby
 from operator import attrgetter
@@ -10,44 +11,105 @@ from typing import Final
 from hraft import limits
 from hraft.cli.printing import counted, shown
 from hraft.cli.session import Session
+from hraft.cli.store.hints import hraft_command
 from hraft.cli.store.history.reading import PastChange, PastChanges, Selection, read_changes
 from hraft.client.client import Client
 from hraft.operating_system.shell import quote
 
 #: A revision with more keys than this is folded into one line.
 _UNFOLDED_KEYS_COUNT: Final = 10
+#: The table of a prefix shows this many changes of each key. The older ones are counted, for `_COUNTED_KEYS_COUNT` keys at most.
+_CHANGES_PER_KEY_COUNT: Final = 3
+_COUNTED_KEYS_COUNT: Final = 5
 #: A value is cut to this length. If the beginning is cut, `_CONTEXT_CHARACTERS_COUNT` characters precede the first difference.
 _VALUE_CHARACTERS_COUNT: Final = 40
 _CONTEXT_CHARACTERS_COUNT: Final = 18
 
 
+class _Table:
+    """Arranges changes in lines, page by page, until there are more than `limit` lines.
+
+    For a prefix, a revision is left out if each of its keys already has enough newer changes in the table. Any other revision is
+    shown with all its keys, because `hraft undo` would write them all.
+    """
+
+    def __init__(self, limit: int, is_prefix: bool) -> None:
+        self.lines: list[list[PastChange]] = []
+        self.shown_counts: Counter[bytes] = Counter()
+        self.omitted_counts: Counter[bytes] = Counter()
+        self._limit = limit
+        self._is_prefix = is_prefix
+        self._taken_count = 0
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.lines) > self._limit
+
+    def fill(self, changes: list[PastChange], is_last_page: bool = False) -> bool:
+        """Add the new ones among all `changes` that were read so far, and return whether the table is full."""
+        for revision, group in groupby(changes[self._taken_count :], attrgetter("revision")):
+            may_continue = revision == changes[-1].revision and not is_last_page
+            if self.is_full or may_continue:
+                break
+            self._add_revision(list(group))
+        return self.is_full
+
+    def _add_revision(self, changes: list[PastChange]) -> None:
+        self._taken_count += len(changes)
+        keys = [change.key for change in changes]
+        if self._is_prefix and all(self.shown_counts[key] >= _CHANGES_PER_KEY_COUNT for key in keys):
+            self.omitted_counts.update(keys)
+            return
+        self.shown_counts.update(keys)
+        if len(changes) > _UNFOLDED_KEYS_COUNT:
+            self.lines.append(changes)
+        else:
+            self.lines += [[change] for change in changes]
+
+
 async def list_changes(session: Session, client: Client, selection: Selection, limit: int) -> list[PastChange]:
     """Print up to `limit` lines of the latest changes, and return these changes."""
-
-    def lines_of(changes: list[PastChange]) -> list[list[PastChange]]:
-        return [[change] for change in changes] if session.printing.is_json else _folded(changes)
-
-    # The last revision of a page may be incomplete, so its lines may yet be folded.
-    past = await read_changes(session, client, selection, 0, lambda found: len(lines_of(found)) > limit + _UNFOLDED_KEYS_COUNT)
-    all_lines = lines_of(past.changes)
-    lines = all_lines[:limit]
+    table = _Table(limit, selection.is_prefix)
+    if session.printing.is_json:
+        past = await read_changes(session, client, selection, 0, lambda found: len(found) > limit)
+        table.lines = [[change] for change in past.changes]
+    else:
+        past = await read_changes(session, client, selection, 0, table.fill)
+        table.fill(past.changes, is_last_page=True)
+    lines = table.lines[:limit]
     changes = [change for line in lines for change in line]
     if session.printing.is_json:
         for change in changes:
             session.printing.document(change.document)
     elif lines:
         session.printing.table(("REVISION", "TIME", "USER", "KEY", "OLD", "NEW"), map(_row, lines), keeps_columns=True)
+    _note_omitted(session, table)
     if len(changes) > len(lines):
         session.note("to list each key of a large revision, pass --json, or use `hraft undo --dry-run`")
-    if len(all_lines) > limit:
+    if table.is_full:
         session.note("there are older changes; `hraft history` lists more of them with a higher --limit")
     _note_reach(session, selection, past, changes)
     return changes
 
 
+def _note_omitted(session: Session, table: _Table) -> None:
+    at_least = "at least " if table.is_full else ""
+    for key, count in table.omitted_counts.most_common(_COUNTED_KEYS_COUNT):
+        name = shown(key)
+        # With escapes in the name, the command would select another key.
+        argument = quote(name) if name.encode() == key else "KEY"
+        if name.startswith("-"):
+            argument = f"-- {argument}"
+        command = f"{hraft_command(session)} history --limit {count + table.shown_counts[key]} {argument}"
+        session.note(f"{at_least}{counted(count, 'more change')} of {name}; to list them: {command}")
+    if (others_count := len(table.omitted_counts) - _COUNTED_KEYS_COUNT) > 0:
+        session.note(f"changes of {counted(others_count, 'other key')} are also left out; `hraft history --json` lists them")
+
+
 def _note_reach(session: Session, selection: Selection, past: PastChanges, changes: list[PastChange]) -> None:
     reach = f"the history reaches back to revision {past.since_revision + 1}"
-    session.note(reach if changes else f"no changes were found; {reach}, and leaves out keys that expire")
+    left_out = "keys that expire, and increments in a recorded prefix" if past.journals else "keys that expire"
+    session.note(reach if changes else f"no changes were found; {reach}, and leaves out {left_out}")
     if limited := [change for change in changes if change.is_at_limit]:
         session.note(
             f"only the last {limits.JOURNAL_CHANGES_COUNT} changes of each key are recorded, so older changes may be missing, "
@@ -61,18 +123,6 @@ def _note_reach(session: Session, selection: Selection, past: PastChanges, chang
         )
     elif not all(change.is_from_journal for change in changes):
         session.note("a change has no user and time if it is from before --enable, or exceeds the limits of the recording")
-
-
-def _folded(changes: list[PastChange]) -> list[list[PastChange]]:
-    """Return the changes for each line of the table."""
-    lines = []
-    for _, group in groupby(changes, attrgetter("revision")):
-        of_revision = list(group)
-        if len(of_revision) > _UNFOLDED_KEYS_COUNT:
-            lines.append(of_revision)
-        else:
-            lines += [[change] for change in of_revision]
-    return lines
 
 
 def _row(changes: list[PastChange]) -> tuple[str, ...]:

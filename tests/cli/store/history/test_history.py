@@ -1,6 +1,7 @@
 """What `hraft history` prints."""
 
 import json
+import re
 
 import pytest
 
@@ -67,9 +68,9 @@ def test_a_folder_without_the_option_gets_a_hint(node):
 def test_prefixes_are_enabled_listed_and_erased_after_a_confirmation(node):
     assert "no longer possible" in node.hraft("history", "--prefix", "web/", "--enable")[2]
     assert 5 == node.hraft("history", "--prefix", "p/", "--erase")[0]
-    assert "p/\t4\t-\nweb/\t4\t-\n" == node.hraft("history")[1]
+    assert "p/\t4\t-\t0.0 MiB\nweb/\t4\t-\t0.0 MiB\n" == node.hraft("history")[1]
     node.hraft("history", "--prefix", "p/", "--erase", "--yes")
-    assert "web/\t4\t-\n" == node.hraft("history")[1]
+    assert "web/\t4\t-\t0.0 MiB\n" == node.hraft("history")[1]
 
 
 def test_an_unknown_outcome_of_enabling_also_warns_of_downgrades(node):
@@ -81,3 +82,71 @@ def test_an_unknown_outcome_of_enabling_also_warns_of_downgrades(node):
 @pytest.mark.parametrize("line", ["web/ --enable", "--prefix web/* --enable", "--prefix a --enable --erase", "a --prefix b"])
 def test_slips_send_no_request(node, line):
     assert (2, []) == (node.hraft("history", *line.split())[0], node.requests)
+
+
+@pytest.mark.parametrize("command", ["history", "undo"])
+@pytest.mark.parametrize("page_count", [7, 1000])
+def test_a_busy_key_does_not_hide_the_other_keys_of_a_prefix(node, monkeypatch, command, page_count):
+    monkeypatch.setattr("hraft.web.store.history._PAGE_CHANGES_COUNT", page_count)
+    node.write("p/colour", "red")
+    for number in range(60):
+        node.write("p/poll", str(number))
+    _, printed, errors = node.hraft(command, "--prefix", "p/")
+    assert ["59", "58", "57", "red"] == [row.split("\t")[-1] for row in printed.splitlines()]
+    assert re.search(r": 57 more changes of p/poll; to list them: hraft .*history --limit 60 p/poll\n", errors)
+    assert 60 == node.hraft("history", "--limit", 60, "p/poll")[1].count("\n")
+    assert 61 == node.hraft("history", "--prefix", "p/", "--limit", 100, is_json=True)[1].count("\n")
+
+
+def test_a_listed_revision_includes_its_busy_key_because_undo_would_write_it(node, monkeypatch):
+    monkeypatch.setattr("hraft.web.store.history._PAGE_CHANGES_COUNT", 6)
+    revision = node.apply(SetMany(((b"p/busy", b"x"), (b"p/colour", b"red"))))
+    for number in range(5):
+        node.write("p/busy", str(number))
+    rows = [row.split("\t") for row in node.hraft("history", "--prefix", "p/")[1].splitlines()]
+    assert ["p/busy", "p/colour"] == [row[3] for row in rows if row[0] == str(revision)]
+
+
+def test_reading_stops_when_the_table_is_full(node, monkeypatch):
+    monkeypatch.setattr("hraft.web.store.history._PAGE_CHANGES_COUNT", 10)
+    for number in range(50):
+        node.write(f"p/{number}", "x")
+        node.write("p/busy", str(number))
+    _, printed, errors = node.hraft("history", "--prefix", "p/", "--limit", 10)
+    assert (10, 2) == (printed.count("\n"), len(node.requests))
+    assert "at least 5 more changes of p/busy" in errors
+
+
+def test_repeated_imports_get_few_notes(node):
+    for value in range(5):
+        node.apply(SetMany(tuple((b"p/%d" % number, b"%d" % value) for number in range(30))))
+    errors = node.hraft("history", "--prefix", "p/")[2]
+    assert 5 == errors.count("2 more changes of")
+    assert "25 other keys" in errors
+
+
+@pytest.mark.parametrize(("key", "words"), [(b"-a", "-- -a"), (b"a\n\xff", "KEY")])
+def test_the_command_for_a_busy_key_never_selects_something_else(node, key, words):
+    for number in range(4):
+        node.apply(Set(key, b"%d" % number))
+    assert f"history --limit 4 {words}\n" in node.hraft("history", "--prefix", "")[2]
+
+
+def test_increments_are_named_as_a_reason_only_in_a_recorded_prefix(node):
+    assert "increments" in node.hraft("history", "p/counter")[2]
+    assert "increments" not in node.hraft("history", "counter")[2]
+
+
+def test_the_size_of_each_journal_is_listed(node):
+    node.write("p/a", "x" * 2**19)
+    assert node.hraft("history")[1].endswith("\t0.5 MiB\n")
+
+
+def test_enabling_announces_that_backups_need_a_newer_command(node):
+    assert "`hraft backup` of 0.9" in node.hraft("history", "--prefix", "web/", "--enable")[2]
+
+
+@pytest.mark.parametrize(("prefix", "is_warned"), [("web/", False), ("/web/", True)])
+def test_enabling_warns_of_a_prefix_without_keys(node, prefix, is_warned):
+    code, _, errors = node.hraft("history", "--prefix", prefix, "--enable")
+    assert (0, is_warned) == (code, "no key begins with" in errors)
