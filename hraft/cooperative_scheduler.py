@@ -6,7 +6,7 @@ Work that grows with the number of clients, keys or history entries should be wr
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from twisted.internet.defer import Deferred
@@ -27,6 +27,8 @@ SHORT_STEPS_COUNT: Final = 32
 #: While this many large jobs are queued, short jobs are queued behind them instead of running. This bounds memory, because each
 #: queued job holds the results of the steps that it has already run.
 PARKED_COUNT: Final = 64
+#: A waiting job may hold a copy of this many references.
+_SMALL_COPY_ITEMS_COUNT: Final = 1000
 
 
 def run_to_completion(steps: Steps[T]) -> T:
@@ -46,6 +48,32 @@ def wait_behind_large_jobs() -> Steps[None]:
     """
     for _ in range(IMMEDIATE_STEPS_COUNT + SHORT_STEPS_COUNT):
         yield
+
+
+def wait_before_copying(items_count: int) -> Steps[None]:
+    """Wait behind the large jobs if the calling job is about to copy many items, so that it does not wait with that copy."""
+    if items_count > _SMALL_COPY_ITEMS_COUNT:
+        yield from wait_behind_large_jobs()
+
+
+def restarted_if_large(start: Callable[[], Steps[T]]) -> Steps[T]:
+    """Run a read of unknown length that begins by copying much state, so that it holds no copy while it waits for other jobs.
+
+    The read starts at the front of the queue of short jobs. If it does not end within a few steps, it is discarded, and starts
+    again after the large jobs. So it must have no side effects.
+    """
+    for _ in range(IMMEDIATE_STEPS_COUNT):
+        yield
+    attempt = start()
+    try:
+        # One step is left to discard the attempt before the job moves to the queue of large jobs.
+        for _ in range(SHORT_STEPS_COUNT - IMMEDIATE_STEPS_COUNT - 1):
+            yield next(attempt)
+    except StopIteration as stop:
+        return cast(T, stop.value)
+    del attempt  # This frees the copy.
+    yield from wait_behind_large_jobs()
+    return (yield from start())
 
 
 def no_steps() -> Steps[None]:

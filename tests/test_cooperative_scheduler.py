@@ -3,7 +3,13 @@
 import pytest
 from twisted.internet.defer import CancelledError
 
-from hraft.cooperative_scheduler import PARKED_COUNT, SHORT_STEPS_COUNT, CooperativeScheduler, wait_behind_large_jobs
+from hraft.cooperative_scheduler import (
+    PARKED_COUNT,
+    SHORT_STEPS_COUNT,
+    CooperativeScheduler,
+    restarted_if_large,
+    wait_behind_large_jobs,
+)
 from tests.support.watch_doubles import SteppingClock
 
 STEP_SECONDS = 2**-10
@@ -115,3 +121,21 @@ def test_a_step_may_stop_its_own_work(worked):
     worked.work.start(stopping())
     worked.turns()
     assert (["a"], ["a"], []) == (worked.done, worked.closed, worked.ended)
+
+
+def test_restarted_jobs_hold_one_copy_in_each_queue_and_a_short_job_overtakes(worked):
+    holders, holders_counts, results = set(), [], []
+
+    def read(name):
+        holders.add(name)
+        holders_counts.append(len(holders))
+        try:
+            return (yield from worked.steps(name, 5 if name == "short" else 200))
+        finally:
+            holders.remove(name)
+
+    for name in [*range(5), "short"]:
+        worked.work.run(restarted_if_large(lambda name=name: read(name))).addCallback(results.append)
+    worked.turns()
+    assert ["short", *range(5)] == results
+    assert 2 == max(holders_counts)

@@ -18,7 +18,7 @@ from twisted.internet.defer import maybeDeferred
 
 from hraft import errors, limits
 from hraft.auth.logins import Logins
-from hraft.cooperative_scheduler import Steps
+from hraft.cooperative_scheduler import Steps, wait_before_copying
 from hraft.etcd.errors import (
     INVALID,
     NOT_FOUND,
@@ -313,6 +313,7 @@ class EtcdService:
         """
 
         def answer(store: KeyValueStore) -> Steps[LeaseLeasesResponse]:
+            yield from wait_before_copying(store.leases_count)
             response = LeaseLeasesResponse(self.header(store.revision), [])
             for number, lease in enumerate(store.leases_after(0, expiring_count=limits.LEASES_COUNT), 1):
                 response.leases.append(LeaseStatus(lease))

@@ -47,10 +47,18 @@ class ChangeSearch:
         self._reaches: dict[bytes, tuple[int, int, dict[bytes, tuple[int, ...]]]] = {}
         for prefix in self.prefixes:
             journal = journals[prefix]
-            self._entries.append(list(journal.entries.values()))
-            self._reaches[prefix] = journal.since_revision, journal.rule.changes_count, journal.revisions_by_key.copy()
+            if is_prefix:
+                revisions_by_key = journal.revisions_by_key.copy()
+                self._entries.append(list(journal.entries.values()))
+            else:
+                revisions_by_key = {name: journal.revisions_by_key.get(name, ())}
+                self._entries.append([journal.entries[revision, name] for revision in revisions_by_key[name]])
+            self._reaches[prefix] = journal.since_revision, journal.rule.changes_count, revisions_by_key
             if name.startswith(prefix):
                 self.since_revision = min(self.since_revision, journal.since_revision)
+        if not is_prefix and (reach := self._journal_reach(name)):
+            # The journal is the only source from this revision on, so the later events need no search.
+            del self._events[bisect_left(self._events, reach[1], key=_revision_of) :]
 
     def find(self, since: int, before: int, after_key: bytes | None, count: int) -> Steps[list[_Found]]:
         """Return up to `count` changes between the revisions `since` and `before`, newest first, and then ordered by key.
@@ -59,11 +67,12 @@ class ChangeSearch:
         """
         sources: list[Iterator[_Found]] = []
         for entries in self._entries:
-            changes = yield from _newest(entries, self._select_entries, since, before, count)
+            changes, since = yield from _newest(entries, self._select_entries, since, before, count)
             sources.append(zip(changes, repeat("journal")))
-        changes = yield from _newest(self._events, self._select_events, since, before, count)
+        changes, _ = yield from _newest(self._events, self._select_events, since, before, count)
         sources.append(zip(changes, repeat("watch")))
         found: list[_Found] = []
+        examined_count = 0
         for revision, group in groupby(merge(*sources, key=_revision_of_found, reverse=True), _revision_of_found):
             pairs = sorted(group, key=lambda pair: pair[0].key)
             # Placeholders alone would only reveal that the revision has also changed other keys.
@@ -71,7 +80,10 @@ class ChangeSearch:
                 found += [pair for pair in pairs if revision < before or (after_key is not None and pair[0].key > after_key)]
             if len(found) >= count:
                 break
-            yield
+            examined_count += len(pairs)
+            if examined_count >= _STEP_ITEMS_COUNT:
+                examined_count = 0
+                yield
         return found[:count]
 
     def may_hide_earlier(self, change: ValueChange) -> bool:
@@ -107,10 +119,12 @@ def _revision_of_found(found: _Found) -> int:
 
 def _newest(
     items: Sequence[_Item], select: Callable[[Sequence[_Item]], list[ValueChange]], since: int, before: int, count: int
-) -> Steps[list[ValueChange]]:
+) -> Steps[tuple[list[ValueChange], int]]:
     """Return the selected changes from the revision `before` backwards. `items` are ordered by revision.
 
     The result has the first `count` changes before that revision, and the rest of their last revision. It may have some more.
+
+    Also return the `since` for the search of the next source. If there are `count` changes, no older revision can be on the page.
     """
     first, end = bisect_right(items, since, key=_revision_of), bisect_right(items, before, key=_revision_of)
     found = []
@@ -122,6 +136,7 @@ def _newest(
                 count -= 1
                 if count == 0:
                     first = bisect_left(items, change.revision, key=_revision_of)
+                    since = change.revision - 1
         end = start
         yield
-    return found
+    return found, since

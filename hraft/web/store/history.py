@@ -11,7 +11,7 @@ from msgspec import UNSET
 
 from hraft import limits
 from hraft.auth.logins import Logins
-from hraft.cooperative_scheduler import Steps
+from hraft.cooperative_scheduler import Steps, restarted_if_large
 from hraft.errors import BadCommand, HistoryRefused, UpgradeNeeded
 from hraft.feature_level import SUPPORTED_LEVEL
 from hraft.http.messages import Request, Response
@@ -130,7 +130,8 @@ class HistoryApi:
             page.changes = yield from encoded_items(_document(search, change, source) for change, source in fitting)
             return json_response(page)
 
-        return Read((Keys(name, prefix_end(name) if key is None else None),), read)
+        keys = Keys(name, prefix_end(name) if key is None else None)
+        return Read((keys,), lambda store: restarted_if_large(lambda: read(store)))
 
     @app.route("/v1/history", methods=["PUT"])
     @Endpoint(

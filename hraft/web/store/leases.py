@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from hraft import limits
-from hraft.cooperative_scheduler import Steps
+from hraft.cooperative_scheduler import Steps, wait_before_copying
 from hraft.errors import LeaseNotFound
 from hraft.http.messages import REVISION, Request, Response
 from hraft.kv.commands import CloseSession, GrantLease, OpenSession, RevokeLease
@@ -213,6 +213,7 @@ class LeaseApi:
         after, limit = AFTER.of(query) or 0, LIMIT.of(query) or limits.PAGE_KEYS_DEFAULT_COUNT
 
         def answer(store: KeyValueStore) -> Steps[Response]:
+            yield from wait_before_copying(min(limit, store.leases_count))
             revision, ids = store.revision, store.leases_after(after, limit + 1, limit + 1)
             page = ((lease, found) for lease in ids[:limit] if (found := store.lease(lease)) is not None)
             listed = yield from encoded_items(ListedDocument(lease, found.ttl_seconds, len(found.keys)) for lease, found in page)
