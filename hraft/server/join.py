@@ -42,10 +42,6 @@ LEAVE_TIMEOUT_SECONDS = 8.0
 _log = Logger()
 
 
-class AuthMissing(ChangeRefused):
-    """A node without data and without --auth has tried to join through a member that has run with --require-auth."""
-
-
 class ClusterJoin:
     """Makes a started node a member of its cluster, and keeps the node's address in the cluster configuration up to date.
 

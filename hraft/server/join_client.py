@@ -21,13 +21,12 @@ from twisted.logger import Logger
 from hraft.client.routing.caller import Caller
 from hraft.client.wire.messages import Request, problem_document
 from hraft.cluster_identity import ClusterClaim, cluster_name
-from hraft.errors import ChangeRefused, WrongPeer
+from hraft.errors import AuthMissing, ChangeRefused, WrongPeer
 from hraft.limits import JOIN_TIMEOUT_SECONDS
 from hraft.member_names import name_of
 from hraft.net.addresses import Address, url_of
 from hraft.net.tls import explain_error
 from hraft.server.bootstrap import Bootstrap, Decision, DiscoveryReply
-from hraft.server.join import AuthMissing
 from hraft.server.split_brain_rule import has_quorum
 
 T = TypeVar("T")

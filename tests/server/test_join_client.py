@@ -25,10 +25,9 @@ from hraft.client.routing.caller import Caller
 from hraft.client.routing.endpoints import EndpointList
 from hraft.client.routing.timeouts import Timeouts
 from hraft.cluster_identity import ClusterClaim, cluster_name
-from hraft.errors import ChangeRefused, WrongPeer
+from hraft.errors import AuthMissing, ChangeRefused, WrongPeer
 from hraft.net.addresses import Address, parse_target
 from hraft.net.sockets import http_hint
-from hraft.server.join import AuthMissing
 from hraft.server.join_client import (
     FIRST_PAUSE_SECONDS,
     LONGEST_PAUSE_SECONDS,
