@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -16,7 +16,7 @@ from hraft.client.wire.encoding import read_object
 _DAY_SECONDS: Final = 24 * 3600
 
 
-async def findings_of_journals(client: Client, reports: Sequence[NodeReport], now_seconds: float) -> list[Finding]:
+async def findings_of_journals(client: Client, reports: Sequence[NodeReport], wall: Callable[[], float]) -> list[Finding]:
     """Return a note for each journal that has dropped changes of the last day, if the user may read its whole prefix."""
     prefixes = set()
     # Ask each node, because a node reports only what it has dropped since it loaded a snapshot.
@@ -28,7 +28,7 @@ async def findings_of_journals(client: Client, reports: Sequence[NodeReport], no
             response = await client.ask("GET", "/v1/history", endpoint=report.url)
             for journal in read_object(response.body)["journals"]:
                 dropped_time_seconds = journal["dropped_time_seconds"]
-                if dropped_time_seconds is not None and now_seconds - dropped_time_seconds < _DAY_SECONDS:
+                if dropped_time_seconds is not None and wall() - dropped_time_seconds < _DAY_SECONDS:
                     prefixes.add(journal["prefix"])
     seen = "its journal was full, and has dropped changes of the last day"
     advice = "keep large values and a program's records outside this prefix: docs/recovery.md#undoing-a-wrong-change"
