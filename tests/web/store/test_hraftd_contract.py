@@ -14,6 +14,9 @@ from hraft.kv.commands import Set
 from tests.support.web_doubles import Client, FakeLeaderHint, SiteHarness, get
 
 NOTHING = b""
+WARNING = (
+    b'{"warning":"only the keys in the body were set; POST ignores the key in the path, so use PUT /v1/kv/NAME to set that key"}'
+)
 
 
 @dataclass(frozen=True)
@@ -43,7 +46,9 @@ ON_THE_LEADER = [
     Row("GET /key/a%2Fb", None, 400, b'{"":""}', ours=200, ours_body=b'{"a/b":""}', why="keys may contain slashes"),
     Row("GET /keyzzz/foo", None, 200, b'{"foo":"bar"}', ours=404, why="matching /keyzzz is a bug"),
     Row("POST /key", b'{"a":"1","b":"2"}', 200, NOTHING, {"a": "1", "b": "2", "foo": "bar"}),
-    Row("POST /key/any/thing", b'{"p":"q"}', 200, NOTHING, {"foo": "bar", "p": "q"}),
+    Row(
+        "POST /key/any/thing", b'{"p":"q"}', 200, NOTHING, {"foo": "bar", "p": "q"}, ours_body=WARNING, why="the path is ignored"
+    ),
     Row("POST /key", b'{"n":1}', 400, NOTHING, {"foo": "bar"}, ours=400, why="a 400 says what was wrong"),
     Row("POST /key", b"[]", 400, NOTHING, {"foo": "bar"}, ours=400, why="a 400 says what was wrong"),
     Row("POST /key", b"", 400, NOTHING, {"foo": "bar"}, ours=400, why="a 400 says what was wrong"),
