@@ -45,3 +45,9 @@ def test_readers_of_all_leases(node, request_line):
     node.put(Put(b"k/%d" % lease, b"v", lease=lease) for lease in node.grant(3000))
     node.put([Put(b"without a lease", b"v")])
     assert bytes_per_waiting_reader(node, *request_line.split()) < READER_BYTES
+
+
+def test_readers_of_locks_that_share_a_lease(node):
+    [lease] = node.grant(1)
+    node.put(Put(b"k/%d/%x" % (number, lease), b"", lease=lease) for number in range(5000))
+    assert bytes_per_waiting_reader(node, "GET", "/v1/locks?limit=1") < READER_BYTES

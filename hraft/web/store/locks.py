@@ -14,7 +14,7 @@ from klein import Klein
 from msgspec import UNSET
 
 from hraft import limits
-from hraft.cooperative_scheduler import Steps, wait_before_copying
+from hraft.cooperative_scheduler import Steps, restarted_if_large
 from hraft.http.messages import Request, Response
 from hraft.kv.commands import prefix_end
 from hraft.kv.encoding import Base64, Text, split
@@ -76,7 +76,13 @@ class LockApi:
         query = _LIST.of(request)
         prefix, limit = PREFIX.of(query) or b"", LIMIT.of(query) or limits.PAGE_KEYS_DEFAULT_COUNT
         touches = (Keys(prefix, prefix_end(prefix)),)
-        return Read(touches, lambda store: _listed(store, prefix, limit), freshness(query))
+
+        def read(store: KeyValueStore) -> Steps[Response]:
+            if store.count(prefix, prefix_end(prefix)) <= STEP_KEYS_COUNT:
+                return _listed(store, prefix, limit)
+            return restarted_if_large(lambda: _listed(store, prefix, limit))
+
+        return Read(touches, read, freshness(query))
 
 
 class _StepCounter:
@@ -97,7 +103,6 @@ def _listed(store: KeyValueStore, prefix: bytes, limit: int) -> Steps[Response]:
 
     The store may change whenever this generator yields, so a listed lock may already have another holder.
     """
-    yield from wait_before_copying(min(store.count(prefix, prefix_end(prefix)), store.granted_leases_count))
     revision, pace = store.revision, _StepCounter()
     # Most locks have a single key. If such a lock is not in the response, it only has to be counted. So store just the first key
     # of each lock, without its record, and create a list only for locks with several keys.
