@@ -83,7 +83,7 @@ async def list_changes(session: Session, client: Client, selection: Selection, l
             session.printing.document(change.document)
     elif lines:
         session.printing.table(("REVISION", "TIME", "USER", "KEY", "OLD", "NEW"), map(_row, lines), keeps_columns=True)
-    _note_omitted(session, table)
+    _note_omitted(session, selection, table, len(past.changes))
     if len(changes) > len(lines):
         session.note("to list each key of a large revision, pass --json, or use `hraft undo --dry-run`")
     if table.is_full:
@@ -92,18 +92,24 @@ async def list_changes(session: Session, client: Client, selection: Selection, l
     return changes
 
 
-def _note_omitted(session: Session, table: _Table) -> None:
+def _note_omitted(session: Session, selection: Selection, table: _Table, read_count: int) -> None:
     at_least = "at least " if table.is_full else ""
     for key, count in table.omitted_counts.most_common(_COUNTED_KEYS_COUNT):
         name = shown(key)
-        # With escapes in the name, the command would select another key.
-        argument = quote(name) if name.encode() == key else "KEY"
+        argument = _argument(key, "KEY")
         if name.startswith("-"):
             argument = f"-- {argument}"
         command = f"{hraft_command(session)} history --limit {count + table.shown_counts[key]} {argument}"
         session.note(f"{at_least}{counted(count, 'more change')} of {name}; to list them: {command}")
     if (others_count := len(table.omitted_counts) - _COUNTED_KEYS_COUNT) > 0:
-        session.note(f"changes of {counted(others_count, 'other key')} are also left out; `hraft history --json` lists them")
+        command = f"{hraft_command(session)} history --json --limit {read_count} --prefix {_argument(selection.name, 'PREFIX')}"
+        session.note(f"changes of {counted(others_count, 'other key')} are also left out; to list them: {command}")
+
+
+def _argument(name: bytes, placeholder: str) -> str:
+    """Quote a key or prefix for a shell. Return `placeholder` if the name needs escapes, which would select other keys."""
+    text = shown(name)
+    return quote(text) if text.encode() == name else placeholder
 
 
 def _note_reach(session: Session, selection: Selection, past: PastChanges, changes: list[PastChange]) -> None:
@@ -116,7 +122,7 @@ def _note_reach(session: Session, selection: Selection, past: PastChanges, chang
             f"such as those of {shown(limited[0].key)} before revision {limited[0].revision}",
         )
     if not any(selection.name.startswith(journal["prefix"].encode()) for journal in past.journals):
-        folder, slash, _ = selection.name.partition(b"/")
+        folder, slash, _ = selection.name.rpartition(b"/")
         prefix = quote(shown(folder + slash)) if folder and slash and not past.journals else "PREFIX"
         session.note(
             f"to record users and times, and to keep changes longer, an admin runs: hraft history --prefix {prefix} --enable",

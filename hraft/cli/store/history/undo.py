@@ -42,15 +42,15 @@ def undo(session: Session, words: tuple[str, ...], prefix: str | None, is_dry_ru
     changes of their revision are undone.
 
     Nothing is written, and the exit code is 5, if the history of the key or prefix has no change at a REVISION, or does not reach
-    back that far. Without --partial, the same happens in each of these cases:
+    back that far. Without --partial, the same happens in these four cases:
 
-    A key was changed again, or its earlier value is no longer recorded. To undo later changes as well, name their revisions, too.
+    1. A key was changed again, or its earlier value is no longer recorded. To undo later changes, too, add their revisions.
 
-    A key that the history lists has a lease now, had one before the change, or is an existing job checkpoint.
+    2. A key that the history lists has a lease now, had one before the change, or is an existing job checkpoint.
 
-    With --prefix, a key may be a counter: a revision that is not recorded has written only one integer. Pass that KEY instead.
+    3. With --prefix, a key may be a counter: a revision that is not recorded has written only one integer. Pass that KEY instead.
 
-    Changes may be missing, because only a part of the prefix is recorded that far back.
+    4. Changes may be missing, because only a part of the prefix is recorded that far back.
 
     The command also stops if another client changes one of the keys meanwhile. Keys that are already back are skipped, so a
     second run is safe. Up to 128 keys are written atomically. No settings model is validated.
@@ -63,10 +63,10 @@ def undo(session: Session, words: tuple[str, ...], prefix: str | None, is_dry_ru
         raise click.UsageError("pass a KEY, or a --prefix that is not empty, as in: hraft undo KEY REVISION")
     for number in numbers:
         if not _REVISION.fullmatch(number):
-            raise click.UsageError(
-                f"{number!r} is not a revision; pass one KEY or --prefix, and then numbers from `hraft history`; "
-                f"{ADVICE_FOR_RANGES}"
-            )
+            message = f"{number!r} is not a revision; pass one KEY or --prefix, and then numbers from `hraft history`"
+            if prefix is not None:
+                message += f"; {ADVICE_FOR_RANGES}"
+            raise click.UsageError(message)
     selection = Selection(bytes_of(name), is_prefix=prefix is not None)
     if not numbers:
         _suggest(session, selection, name)

@@ -122,7 +122,12 @@ def test_repeated_imports_get_few_notes(node):
         node.apply(SetMany(tuple((b"p/%d" % number, b"%d" % value) for number in range(30))))
     errors = node.hraft("history", "--prefix", "p/")[2]
     assert 5 == errors.count("2 more changes of")
-    assert "25 other keys" in errors
+    [options] = re.findall(r"25 other keys .* history --json (.*)", errors)
+    assert 150 == node.hraft("history", *options.split(), is_json=True)[1].count("\n")
+
+
+def test_the_advice_to_enable_names_the_listed_folder_and_not_its_parent(node):
+    assert "--prefix web/settings/ --enable" in node.hraft("history", "web/settings/colour")[2]
 
 
 @pytest.mark.parametrize(("key", "words"), [(b"-a", "-- -a"), (b"a\n\xff", "KEY")])
