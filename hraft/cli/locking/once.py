@@ -91,8 +91,7 @@ def once(
         run.contender.tell = tell
         run.tell = partial(tell, is_usual=False)
         if not await run.enter(run.contender.new_block()):
-            if run.latest == wanted:
-                tell(f"the period {wanted!r} of {job!r} is done already")
+            tell(f"the period {run.latest!r} of {job!r} is done already")
             return 0
         code = None
         try:

@@ -98,12 +98,24 @@ class Job:
         self.tell: Callable[[str], object] = partial(self.contender.calls.scope.log.write, "warning", "%s")
         #: The latest completed period, as of the last read of the checkpoint key. None if there is none.
         self.latest: str | None = None
+        self._has_begun = False
+        self._is_decorator = False
 
-    def check_decorator(self) -> None:
-        """Raise TypeError if this job cannot be used as a decorator."""
+    @property
+    def period(self) -> str:
+        """See `JobHandle.period`."""
+        if self._is_decorator and self.contender.acquisition is None:
+            raise RuntimeError("each call of a decorated function has its own period: to read `period`, use a `with` block")
+        if self._every is None or self._has_begun:
+            return self._period
+        return present_period(self._every, self.contender.calls.scope.driver.wall_seconds)
+
+    def use_as_decorator(self) -> None:
+        """Record that this job decorates a function. Raises TypeError if the job has a fixed period."""
         if self._every is None:
             problem = f"a decorated function would run only for the fixed period {self._period!r}, and never again"
             raise TypeError(f'{problem}: replace the period with the keyword `every`, as in every="1h"')
+        self._is_decorator = True
 
     def warn_of_discarded_result(self) -> None:
         self._warn_once(
@@ -137,12 +149,15 @@ class Job:
         return await self.contender.begin_block(block, lambda: self._wait_for_turn(block))
 
     async def _wait_for_turn(self, block: Scope) -> bool:
+        self._has_begun = True
         if self._every is not None:
             self._period = present_period(self._every, block.driver.wall_seconds)
             self.contender.describe = partial(self._describe, self._period)
         calls = self.contender.calls.within(block)
         await self.contender.give_back()  # An earlier `with` block may have been interrupted before it released the lock.
+        has_waited = False
         while not await self._is_done(calls):
+            has_waited = True
             try:
                 await self.contender.acquire(block.child())
             # The position in the queue was lost, as in an outage. Join the queue again, because a waiting client must be able to
@@ -166,9 +181,18 @@ class Job:
             if self._covers(self.latest):
                 break
         if self.latest != self._period:
-            skipped = f"skipped the period {self._period!r} of {self._display_name}, because {self.latest!r} is done already"
-            self.tell(f"{skipped}; if that is wrong, correct the key {self.contender.display_name}")
+            self._report_later_period(has_waited)
         return False
+
+    def _report_later_period(self, has_waited: bool) -> None:
+        """Log that a later period is done. That is normal if the period was completed while this call waited, as in an outage."""
+        scope = self.contender.calls.scope
+        skipped = f"skipped the period {self._period!r} of {self._display_name}, because {self.latest!r} is done already"
+        is_present = self._every is not None and self.latest == present_period(self._every, scope.driver.wall_seconds)
+        if has_waited or is_present:
+            scope.log.write("info", "%s", skipped)
+        else:
+            self.tell(f"{skipped}; if that is wrong, correct the key {self.contender.display_name}")
 
     async def finish(self, has_succeeded: bool) -> None:
         """Mark the period as done if this client has run the job successfully, and release the lock."""
@@ -230,6 +254,15 @@ class JobHandle:
         """The fencing token of this run. Raises LockLost unless this client holds the job's lock."""
         return self._job.contender.fence
 
+    @property
+    def period(self) -> str:
+        """The period of this run, such as `2027-03-01T09:00:00Z` for `every="1h"`.
+
+        With `every`, each `with` block chooses its period when it is entered, so read this property inside the block. In a
+        decorated function, it raises RuntimeError.
+        """
+        return self._job.period
+
     def __bool__(self) -> NoReturn:
         raise TypeError(
             "the result of `once` cannot be used as a boolean: use `with client.once(...) as is_mine:`, and then `if is_mine:`"
@@ -253,7 +286,7 @@ class JobRun(JobHandle):
 
     def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T | None]]:
         """Decorate an `async def` function, so that it runs once per period. A call that is skipped returns None."""
-        self._job.check_decorator()
+        self._job.use_as_decorator()
         check_function(function, is_async=True)
 
         @wraps(function)

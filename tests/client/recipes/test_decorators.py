@@ -88,6 +88,37 @@ class DecoratorTests(ClientTestCase):
             self.done(run.__aexit__(None, None, None))
             self.assertEqual(period, self.done(self.client.get("report/once")).text)
 
+    def test_a_block_reads_the_period_that_it_will_record(self):
+        run = self.client.once("report", every="1h")
+        self.now_seconds += 3600
+        self.assertEqual("2027-01-15T09:00:00Z", run.period)
+        for _ in range(2):
+            self.done(run.__aenter__())
+            self.now_seconds += 3600
+            period = run.period
+            self.done(run.__aexit__(None, None, None))
+            self.assertEqual(self.done(self.client.get("report/once")).text, period)
+
+    def test_a_decorated_function_gets_no_wrong_period(self):
+        run = self.client.once("report", every="1h")
+
+        @run
+        async def report():
+            return run.period
+
+        self.fails(RuntimeError, report(), 1)
+
+    def test_a_call_that_an_outage_has_delayed_into_the_next_period_logs_no_warning(self):
+        self.done(self.client.put("report/once", "2027-01-15T09:00:00Z"))
+        self.cluster.down.update(self.cluster.nodes)
+        entering = self.begin(self.client.once("report", every="1h").__aenter__())
+        self.cluster.advance(1)
+        self.now_seconds += 3600
+        self.cluster.down.clear()
+        with self.assertNoLogs("hraft", "WARNING"):
+            self.cluster.advance(5)
+        self.assertIs(False, self.successResultOf(entering))
+
     def test_a_wait_does_not_change_the_period(self):
         work = self.client.once("report", every="1h")(self.work)
         self.begin(work())
