@@ -94,5 +94,8 @@ def blocked_loop() -> str:
         from twisted.python.threadable import isInIOThread
 
         if isInIOThread():
-            return "the reactor: use TwistedClient, or deferToThread"
+            problem = "the reactor: use TwistedClient, or deferToThread"
+            if "pytest_twisted" in sys.modules:
+                problem += "; pytest-twisted runs each test in the reactor, unless you pass `-p no:twisted` to pytest"
+            return problem
     return ""

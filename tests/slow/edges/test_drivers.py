@@ -272,7 +272,7 @@ async def test_the_wrong_client() -> None:
 
     with ThreadPoolExecutor(1) as thread, pytest.raises(RuntimeError, match="use AsyncioClient"):
         thread.submit(asyncio.run, call_blocking()).result()
-    with pytest.raises(RuntimeError, match="use TwistedClient"):
+    with pytest.raises(RuntimeError, match=r"use TwistedClient.*-p no:twisted"):
         await call_blocking()
     with pytest.raises(RuntimeError, match="use TwistedClient"):
         await AsyncioClient("localhost:1").get("a")
