@@ -41,9 +41,9 @@ async def step(election):
 
 #: The further arguments of each recipe, and a key that it writes.
 USES = {
-    "register": (("web", "host:80"), "services/web/host:80"),
+    "register": (("web", "host:80"), "web/services/web/host:80"),
     "lead": (("worker", step), "schedule"),
-    "schedule": ((), "reports/latest"),
+    "schedule": ((), "web/reports/latest"),
 }
 
 

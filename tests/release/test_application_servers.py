@@ -107,8 +107,8 @@ def test_the_stop_hook_of_sanic_revokes_the_lease(cluster, environment):
         socket.create_server(("127.0.0.1", 0)) as listener,
         serving(cluster, environment, listener, "app.py", str(listener.fileno())),
     ):
-        wait_until(lambda: node.get("services/shop"), "the key of the service")
-    assert not node.get("services/shop")
+        wait_until(lambda: node.get("web/services/shop"), "the key of the service")
+    assert not node.get("web/services/shop")
 
 
 @pytest.mark.parametrize(

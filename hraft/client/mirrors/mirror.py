@@ -193,8 +193,8 @@ class Mirror(_AsyncMirror[Synchronizer], KeysHandle):
 class TypedMirror(_AsyncMirror[TypedSynchronizer[T]], SettingsHandle[T]):
     """Live settings: an instance of your model class that is built from the keys with a given prefix.
 
-        async with client.mirror("web/", model=Settings) as settings:
-            settings.value.page_size  # the value of web/page_size
+        async with client.mirror("web/settings/", model=Settings) as settings:
+            settings.value.page_size  # the value of web/settings/page_size
 
     If the keys in the store fail the model's validation, `value` keeps the last valid state. When the keys are valid again,
     `on_change` receives the net changes since that state. If changes arrive faster than the mirror can process them, it skips

@@ -1,4 +1,4 @@
-// The fragment of the page's URL, which names the listed prefix and the open key, as in `#prefix=web/&key=web/db`.
+// The fragment of the page's URL, which names the listed prefix and the open key, as in `#prefix=web/settings/&key=web/settings/db`.
 
 import { inQuery, keyBytes, nameOf } from './names.js';
 

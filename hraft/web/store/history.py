@@ -216,7 +216,7 @@ def _document(search: ChangeSearch, change: ValueChange, source: Source) -> Valu
 def _prefix_of(request: Request) -> str:
     prefix = PREFIX.of(_WRITING.of(request))
     if not prefix:
-        raise bad("pass a prefix that is not empty, such as web/")
+        raise bad("pass a prefix that is not empty, such as web/settings/")
     try:
         return prefix.decode()
     except UnicodeDecodeError:

@@ -132,20 +132,20 @@ def test_typed_settings_in_real_workers(cluster: ProcessCluster, applications: l
     for node in cluster.nodes:
         node.start().wait_until_started()
     wait_for(20, False)
-    cluster.write_all({"web/page_size": " 30 ", "web/unknown": "1"})
+    cluster.write_all({"web/settings/page_size": " 30 ", "web/settings/unknown": "1"})
     wait_for(30, False)
     backup = str(cluster.folder / "backup.jsonl")
     hraft(cluster, "-e", first.http_address, "backup", backup)
 
     cluster.leader().kill()
-    cluster.write("web/dark", "on")
+    cluster.write("web/settings/dark", "on")
     wait_for(30, True)
 
-    cluster.write_all({"web/page_size": "s3cret", "web/dark": "off"})
+    cluster.write_all({"web/settings/page_size": "s3cret", "web/settings/dark": "off"})
     for each in applications:
-        each.wait_for_log("web/page_size")
+        each.wait_for_log("web/settings/page_size")
     wait_for(30, True, other_values=False)
-    cluster.write_all({"web/page_size": "40", "web/dark": "yes"})
+    cluster.write_all({"web/settings/page_size": "40", "web/settings/dark": "yes"})
     wait_for(40, True)
 
     cluster.close()
@@ -154,7 +154,7 @@ def test_typed_settings_in_real_workers(cluster: ProcessCluster, applications: l
     hraft(cluster, "restore", backup, str(first.directory), "--raddr", first.raft_address)
     first.start()
     wait_for(30, False)
-    cluster.write("web/page_size", "50")
+    cluster.write("web/settings/page_size", "50")
     wait_for(50, False)
 
     for each in applications:
@@ -185,7 +185,7 @@ def test_flask_answers_each_request_while_workers_and_gunicorn_restart_in_an_out
         assert len({headers["Worker"] for _, _, headers in responses}) > WORKERS_COUNT
 
     [node] = cluster.start(1)
-    cluster.write("web/page_size", "30")
+    cluster.write("web/settings/page_size", "30")
     with flask() as application:
         wait_until((cluster.folder / "web.cache").exists, "the cache is written")
         node.kill()
@@ -194,7 +194,7 @@ def test_flask_answers_each_request_while_workers_and_gunicorn_restart_in_an_out
         assert_answers(application)
         assert "starts from the cache" in application.log_path.read_text()
         node.start().wait_until_started()
-        cluster.write("web/page_size", "40")
+        cluster.write("web/settings/page_size", "40")
         application.wait_for(40, False)
 
 

@@ -55,9 +55,9 @@ def test_the_recipe_for_rate_limits(cluster):
     asyncio.run(main())
     assert (400, 200) == (answers.count(True), answers.count(False))
     with BlockingClient(endpoints(cluster)) as client:
-        counter = client.get("rate/ada")
+        counter = client.get("web/rate/ada")
         assert ("600", 600) == (counter.text, counter.version)
-        assert 3000 < client.ttl("rate/ada") < 3600
+        assert 3000 < client.ttl("web/rate/ada") < 3600
 
 
 @pytest.mark.scenario("O15")

@@ -99,13 +99,13 @@ def test_ctrl_c_releases_the_lock_and_completes_no_period(cluster, address):
 def test_the_examples_and_the_command_share_their_periods(cluster, address):
     """The intervals are made so long that no period ends during the test."""
     examples = [example("client.md", "def close_ledger("), example("client.md", "def send_report(")]
-    back_up = examples[1].replace("send_report", "back_up").replace('"report"', '"web/backup"')
+    back_up = examples[1].replace("send_report", "back_up").replace('"web/jobs/report"', '"web/jobs/backup"')
     source = "\n".join([*examples, back_up, "close_ledger(1), send_report(), back_up()"])
     source = source.replace('"1h"', '"9999w"')
     command = ("-m", "hraft", "once", "--every", "9999w")
-    assert "cron\n" == output_of(cluster, address, *command, "web/backup", "--", "echo", "cron")
+    assert "cron\n" == output_of(cluster, address, *command, "web/jobs/backup", "--", "echo", "cron")
     assert "closing 1\nsending the report\n" == output_of(cluster, address, "-c", source)
-    assert "" == output_of(cluster, address, *command, "report", "--", "echo", "cron")
+    assert "" == output_of(cluster, address, *command, "web/jobs/report", "--", "echo", "cron")
 
 
 JOBLIB = """

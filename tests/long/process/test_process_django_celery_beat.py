@@ -76,7 +76,9 @@ def test_another_machine_takes_over_and_repeats_no_daily_task(cluster):
     with Program(cluster, "first", *command) as first:
         wait_for_both_kinds(first)
         with Program(cluster, "second", *command) as second:
-            wait_until(lambda: cluster.nodes[0].ask("GET", "/v1/kv?prefix=shop-beat/").json()["count"] == 2, "the second waits")
+            wait_until(
+                lambda: cluster.nodes[0].ask("GET", "/v1/kv?prefix=web/locks/beat/").json()["count"] == 2, "the second waits"
+            )
             wait_for_both_kinds(first)
             assert {} == sent_by(second)
             first.kill()

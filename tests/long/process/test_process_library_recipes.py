@@ -59,7 +59,7 @@ def test_base_settings_combine_keys_and_the_environment(hraft_node, may_block, m
     exec(f"{first}{example('settings.md', 'class Overridable')}settings = Blocking{last.replace('Settings', model)}", names)
     with names["settings"] as settings, BlockingClient() as client:
         assert 30 == names["page_size"]()
-        client.put("shop/page_size", "50")
+        client.put("web/settings/page_size", "50")
         settings.sync()
         assert page_size == names["page_size"]()
         assert "s3cret" == settings.value.database_password.get_secret_value()

@@ -20,7 +20,7 @@ class Work(Service):
         Logger().info("work ends")
 
 application = Application("test")
-Exclusive("work", Work()).setServiceParent(application)
+Exclusive("web/locks/work", Work()).setServiceParent(application)
 """
 SPIDER = """
 import asyncio, os
@@ -74,16 +74,16 @@ def test_a_service_runs_in_one_process(cluster, reactor):
     with Program(cluster, "first", *words) as first:
         wait_for(first, "work begins")
         with Program(cluster, "second", *words) as second:
-            wait_until(lambda: entries_count(node, "work") == 2, "the second process waits")
+            wait_until(lambda: entries_count(node, "web/locks/work") == 2, "the second process waits")
             assert "work begins" not in second.log()
-            break_lock(cluster, "work")
+            break_lock(cluster, "web/locks/work")
             wait_for(first, "work ends")
             wait_for(second, "work begins")
-            wait_until(lambda: entries_count(node, "work") == 2, "the first process waits again")
+            wait_until(lambda: entries_count(node, "web/locks/work") == 2, "the first process waits again")
             assert (1, 1) == stop(first)
-            assert 1 == entries_count(node, "work")
+            assert 1 == entries_count(node, "web/locks/work")
             assert (1, 1) == stop(second)
-            assert 0 == entries_count(node, "work")
+            assert 0 == entries_count(node, "web/locks/work")
 
 
 @needs_library("scrapy")
@@ -103,11 +103,11 @@ def test_a_crawl_ends_when_its_lock_is_broken(cluster, more):
     with Program(cluster, "first", "scrapy", "crawl", "endless") as first:
         wait_for(first, "a page is read")
         with Program(cluster, "second", "scrapy", "crawl", "endless") as second:
-            wait_until(lambda: entries_count(node, "crawls/") == 2, "the second crawl waits")
+            wait_until(lambda: entries_count(node, "web/locks/crawls/") == 2, "the second crawl waits")
             assert "a page is read" not in second.log()
-            break_lock(cluster, "crawls/endless")
+            break_lock(cluster, "web/locks/crawls/endless")
             check_end(first, "lock_lost")
             wait_for(second, "a page is read")
             (cluster.folder / "last-page").touch()
             check_end(second, "finished")
-    assert 0 == entries_count(node, "crawls/")
+    assert 0 == entries_count(node, "web/locks/crawls/")

@@ -18,7 +18,12 @@ from tests.support.processes import PATIENT, ProcessCluster
 from tests.support.requirements import needs_program
 
 PASSWORD = "correct horse"
-SETTINGS = {b"web/size": b"20", b"web/db/host": b"db.example", b"web/logo": b"\x89PNG\xff", "web/gruß wort".encode(): b""}
+SETTINGS = {
+    b"web/settings/size": b"20",
+    b"web/settings/db/host": b"db.example",
+    b"web/settings/logo": b"\x89PNG\xff",
+    "web/settings/gruß wort".encode(): b"",
+}
 
 
 def steps() -> list[str]:
@@ -50,46 +55,46 @@ def story(cluster: ProcessCluster) -> None:
     with BlockingClient(url, credentials=credentials, deadline_seconds=120) as client:
 
         def bills_are_sent(period: str) -> bool:
-            with client.once("web/bills", period, ttl_seconds=600) as is_mine:
+            with client.once("web/settings/bills", period, ttl_seconds=600) as is_mine:
                 return is_mine
 
-        green = client.put("web/colour", b"green\n\xff")
-        client.put("web/colour", "oops")
+        green = client.put("web/settings/colour", b"green\n\xff")
+        client.put("web/settings/colour", "oops")
         shell(one_key.replace("4712", str(green.revision + 1)))
-        assert b"green\n\xff" == client.get("web/colour").value
-        client.delete("web/colour")
+        assert b"green\n\xff" == client.get("web/settings/colour").value
+        client.delete("web/settings/colour")
         shell(enable)
 
         for key, value in SETTINGS.items():
             client.put(key, value)
         assert bills_are_sent("2027-03")
-        client.increment("web/hits/0", ttl_seconds=3600)
+        client.increment("web/settings/hits/0", ttl_seconds=3600)
         client.increment("orders")
-        with client.lock("web/deploy", ttl_seconds=600):
+        with client.lock("web/settings/deploy", ttl_seconds=600):
             shell("hraft backup today.jsonl")
         assert bills_are_sent("2027-04")
 
-        lock = client.lock("web/deploy", ttl_seconds=600)
+        lock = client.lock("web/settings/deploy", ttl_seconds=600)
         with lock:
-            mistake = """echo '{"size": 5, "queue": "mail"}' | hraft --user ann import - --prefix web/ --prune"""
+            mistake = """echo '{"size": 5, "queue": "mail"}' | hraft --user ann import - --prefix web/settings/ --prune"""
             hint = shell(mistake).stderr.splitlines()[-1]
             for _ in range(600):  # Each hit is an event of the history. Single requests would take a minute.
-                client.txn(then=[Increment(f"web/hits/{visitor}", ttl_seconds=3600) for visitor in range(100)])
+                client.txn(then=[Increment(f"web/settings/hits/{visitor}", ttl_seconds=3600) for visitor in range(100)])
             client.increment("orders")
 
             revision, time, user, *_ = shell(search).stdout.split("\t")
             assert "ann" == user
             assert datetime.strptime(time, "%Y-%m-%dT%H:%M:%SZ")
-            refusal = shell(f"hraft export --prefix web/ --revision {int(revision) - 1}", code=5).stderr
+            refusal = shell(f"hraft export --prefix web/settings/ --revision {int(revision) - 1}", code=5).stderr
             assert "compacted" in refusal
             assert 1 == refusal.count("--from-backup")
             for commands in ([hint], [mistake, from_backup, *put_back]):
                 shell("\n".join(commands))
-                lasting = {pair.key: pair.value for pair in client.items("web/") if pair.lease is None}
-                assert {**SETTINGS, b"web/bills/once": b"2027-04"} == lasting
+                lasting = {pair.key: pair.value for pair in client.items("web/settings/") if pair.lease is None}
+                assert {**SETTINGS, b"web/settings/bills/once": b"2027-04"} == lasting
             assert lock.put("deployed", "yes").succeeded
-        assert 0 == client.count("web/deploy")
-        assert 602 == client.increment("web/hits/0")
+        assert 0 == client.count("web/settings/deploy")
+        assert 602 == client.increment("web/settings/hits/0")
         assert 3 == client.increment("orders")
         assert not bills_are_sent("2027-04")
 

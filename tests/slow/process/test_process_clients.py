@@ -39,7 +39,7 @@ def test_the_program_with_a_watch(hraft_node):
     ending = program + '        if event.kind == "delete":\n            break\n'
     command = [sys.executable, "-c", ending]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
-    assert (done.returncode, done.stdout) == (0, "put b'jobs/1' ready\ndelete b'jobs/1' None\n"), done.stderr
+    assert (done.returncode, done.stdout) == (0, "put b'web/tasks/1' ready\ndelete b'web/tasks/1' None\n"), done.stderr
     assert [] == usage_warnings(done.stderr)
 
 
@@ -48,7 +48,7 @@ def test_the_application_of_the_tutorial(cluster: ProcessCluster) -> None:
     """It survives the leader of the cluster, then its own leader. No number is missing or repeated."""
     nodes = cluster.start(3)
     environment = {**cluster.environment, "HRAFT_ENDPOINTS": ",".join(f"http://{node.http_address}" for node in nodes)}
-    cluster.write_all({"config/greeting": "Hi", "config/pause_seconds": "0.01"})
+    cluster.write_all({"web/settings/greeting": "Hi", "web/settings/pause_seconds": "0.01"})
     [program] = examples("tutorial.md")
 
     def number() -> int:

@@ -49,7 +49,7 @@ def history(
         raise click.UsageError("pass either a KEY or a --prefix")
     if is_enabling or is_erasing:
         if not prefix or (is_enabling and is_erasing):
-            raise click.UsageError("pass a --prefix such as web/, and either --enable or --erase")
+            raise click.UsageError("pass a --prefix such as web/settings/, and either --enable or --erase")
         if is_enabling:
             _enable(session, prefix)
         else:
@@ -100,7 +100,7 @@ def _enable(session: Session, prefix: str) -> None:
                 session.warn(f"no key begins with {prefix!r}; if the prefix is mistyped, stop recording it with --erase")
 
     if "*" in prefix:
-        raise click.UsageError("* is not a wildcard; pass only the beginning of the keys, such as --prefix web/")
+        raise click.UsageError("* is not a wildcard; pass only the beginning of the keys, such as --prefix web/settings/")
     session.run(enable)
     if session.printing.is_json:
         session.printing.document({"prefix": prefix, "enabled": True})

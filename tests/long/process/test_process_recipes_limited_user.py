@@ -1,0 +1,110 @@
+"""The recipes work for the limited user of docs/deploying.md, and the endless recipes outlast a rejected token."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.client_examples import example, examples
+from tests.support.pages import first_block
+from tests.support.processes import PATIENCE_SECONDS, wait_until
+from tests.support.programs import Program
+
+WITH_CLIENT = """
+import asyncio, datetime, hraft
+
+async def work(*arguments):
+    pass
+
+async def step(election):
+    await election.txn([hraft.Put("web/schedules/current", "plan")])
+    await asyncio.Event().wait()
+
+async def main():
+    async with hraft.AsyncioClient() as client:
+        assert await {}
+
+asyncio.run(main())
+"""
+#: A text that identifies each recipe, and code that uses the recipe.
+USES = {
+    "FastAPI(": """
+import asyncio
+async def main():
+    async with lifespan(app):
+        assert (await index()).page_size == 30
+asyncio.run(main())
+""",
+    "JsonResponse": "assert settings.value.page_size == 30",
+    "HraftProvider": "assert has_checkout(7, 'ann@example.org')",
+    "def run_daily": WITH_CLIENT.format("run_daily(client, 'backup', datetime.datetime(2027, 3, 1), work)"),
+    "def run_unless_busy": WITH_CLIENT.format("run_unless_busy(client, 'web/locks/sync', work)"),
+    "def is_allowed": WITH_CLIENT.format("is_allowed(client, 'ann', 1)"),
+    "class LockPipeline": """
+from types import SimpleNamespace
+from twisted.internet.task import react
+async def main(reactor):
+    pipeline = LockPipeline(SimpleNamespace(spidercls=SimpleNamespace(name="news")))
+    await pipeline.open_spider()
+    await pipeline.close_spider()
+react(main)
+""",
+}
+#: The same for the endless recipes, with the prefix of a key that each one writes.
+ENDLESS_USES = {
+    "def register": (WITH_CLIENT.format("register(client, 'api', 'host:80')"), "web/services/api/"),
+    "def lead": (WITH_CLIENT.format("lead(client, 'worker', step)"), "web/schedules/"),
+    "class Exclusive": (
+        """
+import sys
+from twisted.logger import globalLogBeginner, textFileLogObserver
+globalLogBeginner.beginLoggingTo([textFileLogObserver(sys.stderr)])
+reactor.callWhenRunning(Exclusive("web/locks/work", Service()).startService)
+reactor.run()
+""",
+        "web/locks/work",
+    ),
+}
+
+
+def shell(cluster, script):
+    script = f'umask 077; hraft() {{ "{sys.executable}" -m hraft "$@"; }}\n{script}'
+    return subprocess.check_output(["sh", "-ec", script], cwd=cluster.folder, env=cluster.environment, timeout=PATIENCE_SECONDS)
+
+
+@pytest.fixture
+def deployed(cluster):
+    """A cluster whose programs log in as the user that the deployment guide creates."""
+    shell(cluster, "hraft users add ./users admin --role admin --no-password; hraft users token ./users admin > admin.token")
+    node = cluster.node(f"--auth=file:{cluster.folder}/users").start().wait_until_started()
+    cluster.environment.update(HRAFT_ENDPOINTS=node.http_address, HRAFT_TOKEN_FILE="admin.token")
+    steps = [line for line in first_block("deploying.md", "After the start").splitlines() if "hraft users" in line]
+    shell(cluster, "\n".join(steps))
+    cluster.environment["HRAFT_TOKEN_FILE"] = "web.token"
+    return cluster
+
+
+def test_each_recipe_has_a_use():
+    known = [*USES, *ENDLESS_USES, "def test_"]
+    assert [] == [source for source in examples("recipes.md") if not any(text in source for text in known)]
+
+
+def test_the_recipes_work_without_a_warning(deployed):
+    shell(deployed, "hraft put web/settings/page_size 30; hraft put web/flags/checkout on")
+    for text, use in USES.items():
+        (deployed.folder / "recipe.py").write_text(example("recipes.md", text) + use)
+        with Program(deployed, "recipe", "recipe") as program:
+            assert (0, "") == (program.process.wait(PATIENCE_SECONDS), program.log()), text
+
+
+@pytest.mark.parametrize("text", ENDLESS_USES)
+def test_an_endless_recipe_logs_a_refusal_and_continues(deployed, text):
+    use, prefix = ENDLESS_USES[text]
+    (deployed.folder / "recipe.py").write_text(example("recipes.md", text) + use)
+    shell(deployed, "mv web.token valid.token; echo revoked > web.token")
+    with Program(deployed, "recipe", "recipe") as program:
+        wait_until(lambda: "trying again" in program.log() or "Traceback" in program.log(), "the refusal is logged")
+        assert "Traceback" not in program.log()
+        shell(deployed, "mv valid.token web.token")
+        login = {"Authorization": f"Bearer {(deployed.folder / 'web.token').read_text().strip()}"}
+        wait_until(lambda: deployed.nodes[0].ask("GET", f"/v1/kv?prefix={prefix}", headers=login).json()["count"], "it writes")
