@@ -27,9 +27,9 @@ from tests.support import certificates
 from tests.support.pages import first_block
 from tests.support.paths import ROOT
 
-FOLDERS = ("benchmarks", "distributions", "docs", "hraft", "tests", "twisted")
+FOLDERS = ("benchmarks", "distributions", "docs", "examples", "hraft", "tests", "twisted")
 #: Files that tools create in a checkout.
-LEFT_BY_TOOLS = shutil.ignore_patterns("__pycache__", "*.pyc", "dropin.cache", ".*", "build", "dist", "*.egg-info")
+LEFT_BY_TOOLS = shutil.ignore_patterns("__pycache__", "*.pyc", "*.cache", "*.cache.*", ".*", "build", "dist", "*.egg-info")
 BUILD = "import sys; from setuptools import build_meta; print(getattr(build_meta, sys.argv[1])(sys.argv[2]))"
 LIST_PLUGINS = (
     "import hraft; from twisted.plugin import getPlugins; from twisted.application.service import IServiceMaker; "
