@@ -39,6 +39,7 @@ def mistakes_in(definition: Mapping[str, Any]) -> list[Mistake]:
         _unknown_operators(rule),
         _wrong_weights(rule),
         _wrong_arguments(rule),
+        _numeric_ids(rule),
         _unknown_results(rule, definition["variants"]),
     )
     return [mistake for search in searches if (mistake := next(search, None)) is not None]
@@ -181,8 +182,22 @@ def _wrong_arguments(rule: object) -> Iterator[Mistake]:
             yield Mistake(f"the operator {operator!r} never matches, because it compares only strings", is_refused=False)
         elif operator in ("starts_with", "ends_with") and all(isinstance(each, str) for each in arguments):
             yield Mistake(f'the operator {operator!r} compares two constants; write {{"var": "NAME"}}', is_refused=False)
+        elif operator == "sem_ver" and any(isinstance(each, float) for each in arguments):
+            yield Mistake("sem_ver has a number, so 1.10 would mean 1.1; put the version in quotes", is_refused=False)
         elif operator == "if" and len(arguments) > 1 and isinstance(arguments[0], list):
             yield Mistake("the condition of an `if` is a list, so its content has no effect", is_refused=False)
+
+
+def _numeric_ids(rule: object) -> Iterator[Mistake]:
+    """Find numbers that the targeting key never equals. `==` and `!=` need no check, because they convert their operands."""
+    for operation in _operations(rule):
+        match operation:
+            case ("in", [{"var": name}, [*ids]]) | ("===" | "!==", [{"var": name}, *ids] | [*ids, {"var": name}]):
+                numbers = {str(each) for each in ids if type(each) in (int, float)}
+                strings = {each for each in ids if isinstance(each, str)}
+                if numbers - strings and reads_targeting_key({"var": name}):
+                    reason = "its rule compares the targeting key with a number; put the ids in quotes, and pass users as strings"
+                    yield Mistake(reason, is_refused=False)
 
 
 def _unknown_results(rule: object, variants: Mapping[str, object]) -> Iterator[Mistake]:

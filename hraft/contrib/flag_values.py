@@ -7,24 +7,15 @@ from __future__ import annotations
 
 import json
 import re
-from contextlib import suppress
-from math import isfinite
 from typing import Any
 
 from openfeature.contrib.tools.flagd.core import FlagdCore
 from openfeature.exception import ParseError
 
 from hraft.contrib.flag_checks import Mistake, failing_at_splits, mistakes_in, reads_targeting_key, splits_by_targeting_key
+from hraft.contrib.flag_spellings import SWITCHES, WHOLE, number_of, weight_of
 
-#: The variant for each spelling of a boolean that typed settings accept.
-_VARIANTS = {
-    **dict.fromkeys(("true", "on", "yes", "1", "y", "t"), "on"),
-    **dict.fromkeys(("false", "off", "no", "0", "n", "f"), "off"),
-}
-_PERCENTAGE = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,2})?|\.[0-9]{1,2})\s*%")
-#: 100 %, in hundredths of a percent.
-_WHOLE = 10_000
-_NUMBER = re.compile(r"[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]+)?")
+_JSON_STRING = re.compile(r'"([^"\\]|\\.)*"')
 _FIELDS = ("state", "variants", "defaultVariant", "targeting", "metadata", "description")
 
 
@@ -36,10 +27,12 @@ class FlagValue:
         self.core = FlagdCore()
         #: Why the value cannot be loaded, or an empty string.
         self.problem = ""
-        #: The mistakes in a definition that was loaded.
+        #: The mistakes in a value that was loaded.
         self.mistakes: list[Mistake] = []
         #: The text of a value that is neither a definition, a switch nor a percentage. `core` has no flag for such a value.
         self.plain_text: str | None = None
+        #: The text of a switch, such as `off`, which is the result of a check for a string.
+        self.switch_text: str | None = None
         #: The value as a number, if it is written as one. The switches `0` and `1` are numbers, too.
         self.number: int | float | None = None
         self.variants: dict[str, object] = {}
@@ -65,15 +58,17 @@ class FlagValue:
     def has_quoted_booleans(self) -> bool:
         """Whether all variants are strings such as "on" or "false". YAML's unquoted `on` and `no` are strings, too."""
         values = self.variants.values()
-        return bool(values) and all(isinstance(each, str) and len(each) > 1 and each.lower() in _VARIANTS for each in values)
+        return bool(values) and all(isinstance(each, str) and len(each) > 1 and each.lower() in SWITCHES for each in values)
 
     def _load(self, name: str, text: str) -> None:
         if not text:
             raise ValueError("it is empty; write on, off, a percentage, a string, a number, or a JSON object")
-        self.number = _number(text)
+        self.number = number_of(text)
         definition = json.loads(text) if text.startswith("{") else self._short_definition(text)
         if definition is None:
             self.plain_text = text
+            if _JSON_STRING.fullmatch(text):
+                self.mistakes = [Mistake("the quotes are part of its value; store the text, and not its JSON", is_refused=False)]
             return
         if definition.get("state", "ENABLED") not in ("ENABLED", "DISABLED"):
             raise ValueError(f"its state must be ENABLED or DISABLED, and not {definition['state']!r:.80}")
@@ -95,24 +90,16 @@ class FlagValue:
     def _short_definition(self, text: str) -> dict[str, Any] | None:
         """Return a switch or a percentage in flagd's format, and None for any other text."""
         switch = {"state": "ENABLED", "variants": {"on": True, "off": False}}
-        if text.lower() in _VARIANTS:
-            return {**switch, "defaultVariant": _VARIANTS[text.lower()]}
-        match = _PERCENTAGE.fullmatch(text)
-        if match is None or (weight := round(float(match[1]) * 100)) > _WHOLE:
+        if text.lower() in SWITCHES:
+            self.switch_text = text
+            return {**switch, "defaultVariant": SWITCHES[text.lower()]}
+        if (weight := weight_of(text)) is None:
             return None
-        if weight in (0, _WHOLE):
+        if weight in (0, WHOLE):
             return {**switch, "defaultVariant": "on" if weight else "off"}
         self.is_percentage = True
         # The weights have a fixed sum, and "on" comes first. So a larger percentage includes the users of a smaller one.
-        return {**switch, "defaultVariant": "off", "targeting": {"fractional": [["on", weight], ["off", _WHOLE - weight]]}}
-
-
-def _number(text: str) -> int | float | None:
-    if not _NUMBER.fullmatch(text) or not isfinite(float(text)):
-        return None
-    with suppress(ValueError):
-        return int(text)
-    return float(text)
+        return {**switch, "defaultVariant": "off", "targeting": {"fractional": [["on", weight], ["off", WHOLE - weight]]}}
 
 
 def _wrong_fields(definition: dict[str, Any]) -> str:

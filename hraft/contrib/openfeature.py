@@ -48,8 +48,8 @@ _Evaluate: TypeAlias = Callable[[FlagdCore, str, Any, EvaluationContext | None],
 
 #: A node confirms a mirror every 15 s, so a mirror of this age has missed three confirmations.
 _STALE_SECONDS = 45.0
-#: The number of missing flags that a provider logs. A program may build the names from its input.
-_MISSING_NAMES_COUNT = 1000
+#: The number of missing flags, and of evaluated flags, that a provider remembers. A program may build the names from its input.
+_NAMES_COUNT = 1000
 _PASS_USER = 'pass a user as a string, as in EvaluationContext("user-7")'
 #: The values that each type of check accepts.
 _EXPECTED_VALUES: dict[_Evaluate, str] = {
@@ -75,12 +75,16 @@ class _Flag(FlagValue):
         self._warned_kinds: set[object] = set()
         #: The results that do not depend on the caller, for each type of check.
         self.static_results: dict[_Evaluate, FlagResolutionDetails[Any]] = {}
-        if self.plain_text is not None:
-            self._add_result(FlagdCore.resolve_string_value, self.plain_text)
+        if text := self.plain_text or self.switch_text:
+            self._add_result(FlagdCore.resolve_string_value, text)
         if isinstance(self.number, int):
             self._add_result(FlagdCore.resolve_integer_value, self.number)
         if self.number is not None:
             self._add_result(FlagdCore.resolve_float_value, float(self.number))
+        if not (self.problem or self.is_disabled):
+            for mistake in self.mistakes:
+                self._warned_kinds.add(mistake.code)
+                self._warn(mistake, mistake.reason)
 
     def _add_result(self, evaluate: _Evaluate, value: object) -> None:
         # The switches `0` and `1` have a variant, and other plain values have none.
@@ -93,10 +97,6 @@ class _Flag(FlagValue):
             problem = self.problem or f"the program's check needs {_EXPECTED_VALUES[evaluate]}"
             self._warn(problem, problem, "cannot load the flag %r, so its checks return their defaults: %s")
             raise ParseError(f"cannot load the flag {self._key!r}: {problem}")
-        if self.mistakes and not self.is_disabled:
-            for mistake in self.mistakes:
-                self._warned_kinds.add(mistake.code)
-                self._warn(mistake, mistake.reason)
         if self.uses_targeting_key and not (context and context.targeting_key and isinstance(context.targeting_key, str)):
             context = self._with_string_key(context)
         try:
@@ -128,7 +128,7 @@ class _Flag(FlagValue):
             raise TargetingKeyMissingError(f"{self._name!r} is a percentage, so {_PASS_USER}")
         if not isinstance(key, str | None):
             reason = f"its rule gets a targeting key of the type {type(key).__name__}, which may match no user; {_PASS_USER}"
-            self._warn(ErrorCode.INVALID_CONTEXT, reason)
+            self._warn(ErrorCode.INVALID_CONTEXT, f"{reason}; any ids in the rule then need quotes, too")
         return context
 
     def _warn_of_error(self, error: Exception) -> None:
@@ -163,6 +163,7 @@ class HraftProvider(AbstractProvider):
         self._prefix = prefix.decode() if isinstance(prefix, bytes) else prefix
         self._flags: dict[str, _Flag] = {}
         self._missing_names: set[str] = set()
+        self._evaluated_names: set[str] = set()
         self._is_stale = False
         #: The mirror cannot be stale before this time. Reading its age would cost as much as the rest of a check.
         self._fresh_until = -inf
@@ -242,12 +243,17 @@ class HraftProvider(AbstractProvider):
         flag = self._flags.get(name)
         if flag is None or flag.value != value:
             flag = self._flags[name] = _Flag(self._prefix, name, value)
+            if len(self._evaluated_names) < _NAMES_COUNT:
+                self._evaluated_names.add(name)
         if evaluate in flag.static_results:
             return flag.static_results[evaluate]
         return flag.resolve(evaluate, default, context)
 
     def _log_missing(self, mirror: BlockingMirror, name: str) -> None:
-        if name in self._missing_names or len(self._missing_names) >= _MISSING_NAMES_COUNT:
+        if name in self._evaluated_names:
+            self._evaluated_names.discard(name)
+            _log.warning("the flag %r was deleted, so its checks now return their defaults", self._prefix + name)
+        if name in self._missing_names or len(self._missing_names) >= _NAMES_COUNT:
             return
         self._missing_names.add(name)
         if f"{name}/state" in mirror or f"flags/{name}/state" in mirror:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from hraft.cli.printing import counted
-from hraft.cli.store.key_files.entries import Warn, quoted
+from hraft.cli.store.flag_put import warning_for_change
+from hraft.cli.store.key_files.entries import REPORTED_PROBLEMS_COUNT, Warn, quoted
 from hraft.cli.store.key_files.flag_files import read_flags
 from hraft.client.results import KeyValue
 from hraft.extras import needing_extra
@@ -43,7 +44,11 @@ class FlagCheck:
                 if flag.number is None:
                     strings.append(name)
         if problems:
-            lines = "".join(f"\n  {quoted(name)}: {problem}" for name, problem in problems.items())
+            lines = "".join(
+                f"\n  {quoted(name)}: {problem}" for name, problem in list(problems.items())[:REPORTED_PROBLEMS_COUNT]
+            )
+            if len(problems) > REPORTED_PROBLEMS_COUNT:
+                lines += f"\n  and {len(problems) - REPORTED_PROBLEMS_COUNT:,} more"
             raise ValueError(f"{counted(len(problems), 'flag')} cannot work, so nothing was written:{lines}")
         if strings:
             warn(f"these flags are plain strings, and not switches: {', '.join(map(quoted, strings))}")
@@ -62,6 +67,9 @@ class FlagCheck:
                 f"the file would replace a switch or percentage with a plain string or number, so nothing was written: "
                 f"{', '.join(map(quoted, switches))}. Correct the file, or change the type of a flag with `hraft put`"
             )
+        for pair in stored:
+            if pair.key in values and (warning := warning_for_change(pair, values[pair.key])):
+                self._warn(warning)
         if not self._prefix.endswith(b"flags/"):
             self._check_prefix(values, stored, set(deletions))
 

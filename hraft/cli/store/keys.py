@@ -132,7 +132,12 @@ def put(
         session.warn('stdin is empty, so the value is empty; if you want that, pass "" as VALUE')
 
     async def body(client: Client) -> Any:
-        return await client.put(bytes_of(key), data, lease=lease, ttl_seconds=ttl, if_revision=if_revision, if_absent=if_absent)
+        result = await client.put(bytes_of(key), data, lease=lease, ttl_seconds=ttl, if_revision=if_revision, if_absent=if_absent)
+        if "/flags/" in f"/{key}" and result.version > 1:
+            from hraft.cli.store.flag_put import warn_of_mistyped_flag  # Loaded lazily, so that other puts start faster.
+
+            await warn_of_mistyped_flag(session, client, result, data)
+        return result
 
     result, printing = session.run(body), session.printing
     if printing.is_json:

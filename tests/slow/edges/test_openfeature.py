@@ -159,6 +159,9 @@ HALVES = {"fractional": [["on", 1], ["off", 1]]}
         ({"targeting": {"fractional": [["on", 12.5], ["off", 87.5]]}}, "weight 12.5"),
         ({"targeting": {"fractional": [EMAIL, ["on", "50"], ["off", 50]]}}, "weight '50'"),
         ({"targeting": {"fractional": ["on", 50, "off", 50]}}, "needs pairs"),
+        ({"targeting": {"if": [{"in": [KEY, ["6", 7]]}, "on"]}}, "ids in quotes"),
+        ({"targeting": {"if": [{"!==": [7, {"var": ["targetingKey"]}]}, "on"]}}, "ids in quotes"),
+        ({"targeting": {"if": [{"sem_ver": ["1.9.0", ">=", 1.10]}, "on"]}}, "version in quotes"),
     ],
 )
 def test_each_version_of_a_wrong_flag_warns_once_without_the_context_unless_it_is_disabled(flags, caplog, fields, reason):
@@ -180,6 +183,11 @@ def test_each_version_of_a_wrong_flag_warns_once_without_the_context_unless_it_i
         {"defaultVariant": ""},
         {"defaultVariant": False, "variants": {"false": False}},
         {"targeting": {}},
+        {"targeting": {"if": [{"in": [{"var": "seats"}, [7]]}, "on"]}},
+        {"targeting": {"if": [{"in": [KEY, [7, "7"]]}, "on"]}},
+        {"targeting": {"if": [{"==": [KEY, 7]}, "on"]}},
+        {"targeting": {"if": [{"in": [{"+": [KEY]}, [7]]}, "on"]}},
+        {"targeting": {"if": [{"sem_ver": ["1.10", ">=", 2]}, "on"]}},
         {"targeting": {"if": [{"in": [KEY, []]}, "on", None]}},
         {"targeting": {"if": [{"some": [[0.5], {">": [{"var": ""}, {"/": [4, 2]}]}]}, "on"]}},
         {"targeting": {"fractional": [["on", {"if": [True, 1, 2]}], ["off"]]}},
@@ -229,6 +237,7 @@ def test_an_integer_user_is_kept_and_warns_if_the_rule_uses_it(flags, caplog, ru
     for _ in range(2):
         assert result is flags.sdk.get_boolean_value("f", False, EvaluationContext(7, ANN.attributes))
     assert warnings_count == caplog.text.count("pass a user as a string")
+    assert warnings_count == caplog.text.count("ids in the rule then need quotes")
 
 
 @pytest.mark.parametrize(
@@ -239,9 +248,11 @@ def test_an_integer_user_is_kept_and_warns_if_the_rule_uses_it(flags, caplog, ru
         ("1.10", {"string": "1.10", "float": 1.1}),
         ("nan", {"string": "nan"}),
         ("1e999", {"string": "1e999"}),
-        ("0", {"boolean": False, "integer": 0, "float": 0.0}),
-        ("1", {"boolean": True, "integer": 1, "float": 1.0}),
-        ("off", {"boolean": False}),
+        ("0", {"string": "0", "boolean": False, "integer": 0, "float": 0.0}),
+        ("1", {"string": "1", "boolean": True, "integer": 1, "float": 1.0}),
+        ("off", {"string": "off", "boolean": False}),
+        ("NO\n", {"string": "NO", "boolean": False}),
+        ('"a" or "b"', {"string": '"a" or "b"'}),
         ("100%", {"boolean": True}),
         (" ", {}),
         ("{blue}", {}),
@@ -255,6 +266,28 @@ def test_a_short_value_has_the_requested_type_or_warns(flags, caplog, value, res
         assert (kind not in results) == len(caplog.messages), kind
         if kind in results:
             assert (repr(results[kind]), None) == (repr(details.value), details.error_code)
+
+
+def test_a_json_string_keeps_its_quotes_and_warns_once(flags, caplog):
+    flags.put(f=json.dumps("blue"))
+    assert ['"blue"'] * 2 == [flags.sdk.get_string_value("f", "") for _ in range(2)]
+    [warning] = caplog.messages
+    assert "quotes are part" in warning
+
+
+def test_each_deletion_of_an_evaluated_flag_warns_at_the_next_check(flags, caplog):
+    flags.check("f")
+    for _ in range(2):
+        caplog.clear()
+        flags.put(f="off", unused="off")
+        flags.check("f")
+        flags.store.delete_prefix(PREFIX)
+        flags.provider.sync()
+        assert [] == caplog.messages
+        for name in ("f", "f", "unused"):
+            assert (True, ErrorCode.FLAG_NOT_FOUND) == flags.check(name, True)
+        [warning] = caplog.messages
+        assert "'web/flags/f' was deleted" in warning
 
 
 def test_a_limited_number_of_missing_flags_is_logged_once(flags, caplog):

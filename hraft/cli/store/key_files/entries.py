@@ -9,6 +9,7 @@ from typing import TypeAlias
 Entry: TypeAlias = tuple[bytes, bytes, str]
 #: A callback for warnings, such as about data that is left out, or that other programs would read differently.
 Warn: TypeAlias = Callable[[str], None]
+REPORTED_PROBLEMS_COUNT = 20
 
 
 class ConsulValue(bytes):
@@ -21,6 +22,12 @@ class EtcdValue(bytes):
 
 class Omitted(EtcdValue):
     """An empty value that may not really be empty, because the file may have been exported without values (`--keys-only`)."""
+
+
+class BooleanWord(str):
+    """An unquoted word of YAML, such as `on` or `no`. It is a string for hraft, but a boolean for some other programs."""
+
+    line: int
 
 
 class Incomplete(str):

@@ -6,19 +6,21 @@ The file is in flagd's format, with a table `flags`, or is itself a table of fla
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import date, time
 from typing import Any, Final
 
 from msgspec import Raw
 
 from hraft import limits
-from hraft.cli.store.key_files.entries import Incomplete, Warn, quoted
+from hraft.cli.store.key_files.entries import REPORTED_PROBLEMS_COUNT, BooleanWord, Incomplete, Warn, quoted
 from hraft.cli.store.key_files.formats import read_document, read_keys
-from hraft.cli.store.key_files.nested import Typed, json_of
+from hraft.cli.store.key_files.nested import Typed, all_parts, json_of
 
-#: The most bytes that the references of all flags together may add to a file.
+#: The most bytes that the references of all flags together may add to a file. The copies of its metadata have the same limit.
 _REFERENCED_BYTES: Final = 16_000_000
 _SHARED_FIELDS: Final = ("$schema", "$evaluators")
+_COMPARISONS: Final = ("==", "!=", "===", "!==", "in")
 
 
 def read_flags(data: bytes, file_name: str, kind: str | None, warn: Warn) -> tuple[dict[bytes, bytes], dict[bytes, str]]:
@@ -27,6 +29,12 @@ def read_flags(data: bytes, file_name: str, kind: str | None, warn: Warn) -> tup
     if document is None:
         return read_keys(data, file_name, kind, warn), {}
     flags, metadata = _flags_and_metadata(document, warn)
+    definitions = [flag for flag in flags.values() if _is_definition(flag)]
+    if definitions and any("defaultVariant" in each and not _is_definition(each["defaultVariant"]) for each in (flags, document)):
+        raise ValueError("a defaultVariant is outside its flag; move it beside the flag's state and variants")
+    with suppress(RecursionError):  # The loop below reports this error.
+        if len(json_of(metadata)) * sum(isinstance(flag, dict) for flag in flags.values()) > _REFERENCED_BYTES:
+            raise ValueError(f"the flags' copies of the file's metadata have more than {_REFERENCED_BYTES:,} bytes; shorten it")
     evaluators = _Evaluators(_table(document, "$evaluators"))
     values, problems = {}, {}
     for name, flag in flags.items():
@@ -37,7 +45,20 @@ def read_flags(data: bytes, file_name: str, kind: str | None, warn: Warn) -> tup
             problems[key] = str(error)
         except RecursionError:
             problems[key] = "it is nested too deeply"
+    lines = {word.line for word in _doubtful_words(definitions, _table(document, "$evaluators"))}
+    for line in sorted(lines)[:REPORTED_PROBLEMS_COUNT]:
+        warn(f"line {line}: an unquoted yes, no, on or off is a string here; write true or false, or put the word in quotes")
     return values, problems
+
+
+def _doubtful_words(definitions: list[dict[str, Any]], shared_rules: dict[str, Any]) -> list[BooleanWord]:
+    """Return the words inside objects, lists and comparisons. In other places, `on` is a switch, or the name of a variant."""
+    variants = [variant for flag in definitions for variant in flag["variants"].values() if isinstance(variant, dict | list)]
+    values = all_parts(variants)
+    for part in all_parts([*shared_rules.values(), *(flag.get("targeting") for flag in definitions)]):
+        if isinstance(part, dict):
+            values += all_parts([part.get(operator) for operator in _COMPARISONS], opens_tables=False)
+    return [value for value in values if isinstance(value, BooleanWord)]
 
 
 def path_of_definitions(values: Iterable[bytes]) -> tuple[str, ...] | None:
@@ -65,6 +86,11 @@ def _table(document: dict[str, Any], name: str) -> dict[str, Any]:
 
 def _flags_and_metadata(document: dict[str, Any], warn: Warn) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the table of flags, and the metadata that all these flags share."""
+    match document:
+        case {"flags": [_, *_]}:
+            raise ValueError("`flags` is a list; write a table, in which the `key` of each flag becomes its name")
+        case {"kind": "FeatureFlag" | "ConfigMap", "metadata": {"name": _}} if "flags" not in document:
+            raise ValueError("it is a Kubernetes resource; import only its flags, which are below `spec.flagSpec` or in `data`")
     entries = {name: value for name, value in document.items() if name not in _SHARED_FIELDS}
     if not isinstance(entries.get("flags"), dict | list) or _is_definition(entries["flags"]):
         return entries, {}

@@ -95,7 +95,7 @@ def read_document(data: bytes, name: str, kind: str | None, warn: Warn) -> dict[
     """Parse a JSON, TOML or YAML file without splitting its tables into keys. Raises ValueError.
 
     Return None for a file that has only keys and values, such as CSV or an export of etcd. YAML's unquoted `on` and `off` are
-    strings, and get no warning.
+    returned as `BooleanWord`, and get no warning.
     """
     if not has_types(name, kind):
         return None
@@ -106,7 +106,7 @@ def read_document(data: bytes, name: str, kind: str | None, warn: Warn) -> dict[
             _require_yaml()
             from hraft.cli.store.key_files.yaml_documents import yaml_document
 
-            return yaml_document(text, warn, warns_of_booleans=False)
+            return yaml_document(text, warn, marks_words=True)
         document = toml_document(text) if kind == "toml" else json_document(text)
     except RecursionError as error:
         raise ValueError("it is nested too deeply") from error

@@ -84,11 +84,16 @@ def _with_python_types(value: Any) -> Any:
 
 def has_timestamp(value: Typed) -> bool:
     """Return whether a value was a `Timestamp` in its file, or a list or table that contains one."""
-    parts = [reduce(getitem, value.path[1:], value.root)]
+    return any(isinstance(part, Timestamp) for part in all_parts(reduce(getitem, value.path[1:], value.root)))
+
+
+def all_parts(value: object, opens_tables: bool = True) -> list[object]:
+    """Return a value and everything that is nested in it."""
+    parts = [value]
     for part in parts:
-        if isinstance(part, dict | list):
+        if isinstance(part, list) or (opens_tables and isinstance(part, dict)):
             parts += part.values() if isinstance(part, dict) else part
-    return any(isinstance(part, Timestamp) for part in parts)
+    return parts
 
 
 def json_document(text: str) -> Any:

@@ -16,13 +16,12 @@ from typing import Any, Final, NoReturn
 import msgspec
 import yaml
 
-from hraft.cli.store.key_files.entries import Entry, Warn, quoted
+from hraft.cli.store.key_files.entries import REPORTED_PROBLEMS_COUNT, BooleanWord, Entry, Warn, quoted
 from hraft.cli.store.key_files.nested import Timestamp, Typed, flattened
 
 #: The most nodes and characters that the expansion of all YAML aliases together may add to a document.
 ALIASED_NODES_COUNT, ALIASED_CHARACTERS_COUNT = 100_000, 16_000_000
 DEPTH: Final = 100
-_WARNINGS_COUNT: Final = 20
 _TAG: Final = "tag:yaml.org,2002:"
 #: The YAML tags that are allowed for each kind of node. They stand for data that JSON can also represent.
 _TAGS: Final = {
@@ -49,23 +48,19 @@ class _Table(dict[str, Any]):
         self.lines: dict[str, int] = {}
 
 
-class _BooleanDoubt(str):
-    """The warning for an unquoted word such as `on` or `no`."""
-
-
-def yaml_document(text: str, warn: Warn, warns_of_booleans: bool = True) -> _Table:
-    """Parse the mapping of a YAML file. Raises ValueError."""
+def yaml_document(text: str, warn: Warn, marks_words: bool = False) -> _Table:
+    """Parse the mapping of a YAML file. With `marks_words`, `no` becomes a `BooleanWord` without a warning. Raises ValueError."""
     composer = _composed(text)
     if composer.root is None:
         raise ValueError("it is empty; check the command that has written it")
     if not isinstance(composer.root, yaml.MappingNode):
         _refuse(composer.root.start_mark, "write a mapping with the keys and their values, such as `colour: blue`")
-    document = _mapping_of(composer.root, composer.doubts)
-    doubts = [doubt for doubt in composer.doubts if warns_of_booleans or not isinstance(doubt, _BooleanDoubt)]
-    for doubt in doubts[:_WARNINGS_COUNT]:
+    document = _mapping_of(composer.root, composer.doubts, marks_words)
+    doubts = list(composer.doubts)
+    for doubt in doubts[:REPORTED_PROBLEMS_COUNT]:
         warn(doubt)
-    if len(doubts) > _WARNINGS_COUNT:
-        warn(f"{len(doubts) - _WARNINGS_COUNT} more values need quotes")
+    if len(doubts) > REPORTED_PROBLEMS_COUNT:
+        warn(f"{len(doubts) - REPORTED_PROBLEMS_COUNT} more values need quotes")
     return document
 
 
@@ -229,12 +224,12 @@ class _Composer:
         return node
 
 
-def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
+def _value_of(node: yaml.Node, doubts: dict[str, None], marks_words: bool) -> Any:
     """Convert a YAML node to the value that it would have in JSON. Warnings are added to `doubts` as keys."""
     if isinstance(node, yaml.MappingNode):
-        return _mapping_of(node, doubts)
+        return _mapping_of(node, doubts, marks_words)
     if isinstance(node, yaml.SequenceNode):
-        return [_value_of(item, doubts) for item in node.value]
+        return [_value_of(item, doubts, marks_words) for item in node.value]
     kind, text = node.tag.removeprefix(_TAG), _text_of(node)
     if kind == "null":
         return None
@@ -242,11 +237,14 @@ def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
         return text.lower() == "true"
     if kind in ("int", "float") and _NUMBER.fullmatch(text):
         return msgspec.Raw(text)
+    if kind == "bool" and marks_words:
+        word = BooleanWord(text)
+        word.line = node.start_mark.line + 1
+        return word
     if kind in ("bool", "int", "float"):
         meaning = "a boolean; write true or false" if kind == "bool" else "a number; write it as in JSON"
         words = f"the value stays text as it is written, but other programs read {meaning}, or put it in quotes"
-        doubt = f"line {node.start_mark.line + 1}: {words}"
-        doubts[_BooleanDoubt(doubt) if kind == "bool" else doubt] = None
+        doubts[f"line {node.start_mark.line + 1}: {words}"] = None
     if kind == "timestamp" and isinstance(node, yaml.ScalarNode):
         with suppress(ValueError, AttributeError):  # An invalid date stays a plain string.
             timestamp = Timestamp(text)
@@ -266,7 +264,7 @@ def _text_of(node: yaml.Node) -> str:
         _refuse(node.start_mark, "half of a surrogate pair is not text")
 
 
-def _mapping_of(node: yaml.MappingNode, doubts: dict[str, None]) -> _Table:
+def _mapping_of(node: yaml.MappingNode, doubts: dict[str, None], marks_words: bool) -> _Table:
     own: dict[str, Any] = {}
     table = _Table()
     lines: dict[str | None, int] = {}
@@ -280,12 +278,12 @@ def _mapping_of(node: yaml.MappingNode, doubts: dict[str, None]) -> _Table:
             _refuse(key.start_mark, f"{quoted(key.value)} occurs twice in one mapping, first in line {lines[name]}")
         lines[name] = key.start_mark.line + 1
         if name is not None:
-            own[name] = _value_of(value, doubts)
+            own[name] = _value_of(value, doubts, marks_words)
             continue
         for source in reversed(value.value if isinstance(value, yaml.SequenceNode) else [value]):
             if not isinstance(source, yaml.MappingNode):
                 _refuse(key.start_mark, "<< needs a mapping, or a list of mappings")
-            merged = _mapping_of(source, doubts)
+            merged = _mapping_of(source, doubts, marks_words)
             table.update(merged)
             table.lines.update(merged.lines)
     table.update(own)
