@@ -73,6 +73,7 @@ class LockApi:
         problems=("too_stale", "catching_up"),
     )
     def get(self, request: Request) -> Plan[Response]:
+        """List the locks with a prefix. A long listing holds no copy of the keys while it waits for other reads."""
         query = _LIST.of(request)
         prefix, limit = PREFIX.of(query) or b"", LIMIT.of(query) or limits.PAGE_KEYS_DEFAULT_COUNT
         touches = (Keys(prefix, prefix_end(prefix)),)
