@@ -30,12 +30,12 @@ def note(name):
     pathlib.Path(f"{name}-{uwsgi.worker_id()}").touch()
 
 client = BlockingClient()
-unread = client.mirror("web/", model=Settings)
-read = client.mirror("web/", model=Settings)
-cached = client.mirror("web/", model=Settings, cache="web.cache")
+unread = client.mirror("web/settings/", model=Settings)
+read = client.mirror("web/settings/", model=Settings)
+cached = client.mirror("web/settings/", model=Settings, cache="web.cache")
 assert read.value == cached.value
 if uwsgi.has_threads:
-    client.mirror("web/", on_change=lambda change: note("changed"))
+    client.mirror("web/settings/", on_change=lambda change: note("changed"))
 assert uwsgi.worker_id() or not _thread._count()
 uwsgi.post_fork_hook = lambda: note("forked")
 
@@ -88,7 +88,7 @@ def check_start(cluster, environment, options):
         return all((cluster.folder / f"{name}-{worker}").exists() for worker in WORKERS)
 
     def is_change_reported():
-        cluster.write("web/page_size", "7")
+        cluster.write("web/settings/page_size", "7")
         return each_worker_has_noted("changed")
 
     found = {}
@@ -98,7 +98,7 @@ def check_start(cluster, environment, options):
         if "--enable-threads" in options:
             wait_until(is_change_reported, "on_change without a request")
         for size in (8, 9):
-            cluster.write("web/page_size", str(size))
+            cluster.write("web/settings/page_size", str(size))
             wait_until(lambda size=size: each_worker_has(size), f"page size {size} in each worker")
         assert "--lazy-apps" in options or each_worker_has_noted("forked")
 
@@ -128,7 +128,7 @@ import uwsgi
 from hraft import BlockingClient
 
 uwsgi.has_threads = 0  # Since 2.0.27, uWSGI has no option that turns threads off.
-settings = BlockingClient(deadline_seconds=5).mirror("web/")
+settings = BlockingClient(deadline_seconds=5).mirror("web/settings/")
 
 def application(environment, start_response):
     start_response("200 OK", [])
@@ -138,11 +138,11 @@ def application(environment, start_response):
 
 def test_a_mirror_without_threads_fails_over_from_its_only_endpoint(cluster):
     endpoint, *_ = cluster.start(3)
-    cluster.write("web/size", "30")
+    cluster.write("web/settings/size", "30")
     (cluster.folder / "polling.py").write_text(POLLING_APPLICATION)
     environment = {**cluster.environment, "HRAFT_ENDPOINTS": f"http://{endpoint.http_address}"}
     with serving(cluster, environment, "--master", "--die-on-term", "--need-app", "--module=polling") as request:
         assert 30 == request()
         endpoint.kill()
-        cluster.write("web/size", "50")
+        cluster.write("web/settings/size", "50")
         wait_until(lambda: request() == 50, "the new size")

@@ -24,7 +24,7 @@ from hraft import BlockingClient
 {definition}
     page_size: int
 
-settings = BlockingClient().mirror("web/", model=Settings)
+settings = BlockingClient().mirror("web/settings/", model=Settings)
 
 def application(environment, start_response):
     try:
@@ -41,7 +41,7 @@ PATIENCE_SECONDS = 20
 
 
 def start_node(cluster: ProcessCluster, has_tls: bool) -> dict[str, str]:
-    """Start a node with web/page_size, and return the environment of its clients."""
+    """Start a node with web/settings/page_size, and return the environment of its clients."""
     environment, options = dict(cluster.environment), []
     if has_tls:
         made = certificates.node("localhost")
@@ -49,7 +49,7 @@ def start_node(cluster: ProcessCluster, has_tls: bool) -> dict[str, str]:
         cluster.context = ssl.create_default_context(cafile=certificates.ca())
         environment["HRAFT_CACERT"] = certificates.ca()
     node = cluster.node("--inmem", *options).start().wait_until_started()
-    cluster.write("web/page_size", "7")
+    cluster.write("web/settings/page_size", "7")
     return {**environment, "HRAFT_ENDPOINTS": f"{'https' if has_tls else 'http'}://{node.http_address}"}
 
 
