@@ -44,9 +44,8 @@ class FlagCheck:
                 if flag.number is None:
                     strings.append(name)
         if problems:
-            lines = "".join(
-                f"\n  {quoted(name)}: {problem}" for name, problem in list(problems.items())[:REPORTED_PROBLEMS_COUNT]
-            )
+            reported = list(problems.items())[:REPORTED_PROBLEMS_COUNT]
+            lines = "".join(f"\n  {quoted(name)}: {problem}" for name, problem in reported)
             if len(problems) > REPORTED_PROBLEMS_COUNT:
                 lines += f"\n  and {len(problems) - REPORTED_PROBLEMS_COUNT:,} more"
             raise ValueError(f"{counted(len(problems), 'flag')} cannot work, so nothing was written:{lines}")
