@@ -400,10 +400,7 @@ def test_each_ignored_key_gets_one_warning():
 def test_a_prefix_without_its_slash_gets_one_warning():
     reader = SettingsReader(Db, "web")
     reader.read({"/host": b"a", "/port": b"1"}, [])
-    assert [
-        "ignores 'web/host'; did you mean the prefix 'web/'?",
-        "ignores 'web/port', which the model does not read",
-    ] == reader.warnings
+    assert ["ignores the folder 'web/' with keys such as 'web/host'; did you mean the prefix 'web/'?"] == reader.warnings
 
 
 def test_variables_become_the_keys_of_fields():

@@ -213,9 +213,8 @@ def test_a_table_below_a_scalar_is_for_its_validator_or_ignored():
 
     value, warnings = read(Model, {"url/host": "a", "url/port": "1", "db/port/lock": "b"})
     assert ("a:1", 6432) == (value.url, value.db.port)
-    assert ["ignores 'web/db/port/lock'", "passes 'web/url/host'", "passes 'web/url/port'"] == [
-        " ".join(each.replace(",", "").split()[:2]) for each in warnings
-    ]
+    assert ["passes 'web/url/host'", "passes 'web/url/port'"] == [" ".join(each.split()[:2]) for each in warnings[:-1]]
+    assert "ignores the folder 'web/db/port/' with keys such as 'web/db/port/lock'" in warnings[-1]
 
 
 def test_an_unknown_key_does_not_change_the_model_of_a_union():
@@ -347,7 +346,7 @@ def test_a_wrong_value_that_a_validator_reads_resets_nothing(start):
 def test_only_the_key_at_which_a_validator_fails_is_left_out():
     value, warnings = read(Cache, {"minutes": "2\n", "server": "10", "job/lock": "a"})
     assert (120, "10") == (value.ttl, value.host)
-    assert ["ignores 'web/job/lock'"] == [each.partition(",")[0] for each in warnings]
+    assert ["ignores the folder 'web/job/' with keys such as 'web/job/lock'"] == [each.partition(",")[0] for each in warnings]
 
 
 def test_a_check_of_the_whole_model_resets_no_alias_path():

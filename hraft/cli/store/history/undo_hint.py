@@ -9,7 +9,7 @@ from functools import partial
 from hraft.cli.printing import print_error
 from hraft.cli.session import Session, bytes_of
 from hraft.cli.store.bulk_write import OnChange
-from hraft.cli.store.hints import folder_of, hint_at_backup, hint_at_export
+from hraft.cli.store.hints import can_be_pruned, folder_of, hint_at_backup, hint_at_export
 from hraft.cli.store.history.reading import PastChanges, Selection, read_changes
 from hraft.cli.store.history.undo_plan import plan_undo
 from hraft.cli.store.history_budget import HistoryBudget
@@ -51,6 +51,9 @@ async def hinting_at_undo(
             hint_at_backup(session, revisions[0] - 1)
         elif revisions:
             hint_at_export(session, work, folder, revisions[0] - 1)
+            # If this import has created the first flags, the export has none, and --prune then leaves their folder alone.
+            if can_be_pruned(folder) and any(key.startswith(bytes_of(f"{folder}flags/")) for key in keys):
+                hint_at_export(session, f"{work}'s flags", f"{folder}flags/", revisions[0] - 1)
 
 
 async def _working_command(session: Session, client: Client, selection: Selection, revisions: list[int]) -> str | None:

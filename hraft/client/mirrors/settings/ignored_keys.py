@@ -3,6 +3,8 @@
 A mirror logs each key that the model does not read, and each key that another key hides, once. If many keys are ignored, they
 share one line that lists the first 100. If more than 32 keys have no field, and a validator reads some of them, the others may
 not be reported (see `Conversion.read_among`). Unknown names inside the JSON of a key are reported only by `SettingsReader.check`.
+
+A folder of which the model reads nothing is logged once, and not for each key. The folder of feature flags is not logged at all.
 """
 
 from __future__ import annotations
@@ -14,10 +16,10 @@ from difflib import get_close_matches
 from functools import lru_cache
 from typing import Any
 
-from hraft.client.mirrors.settings.conversion import Conversion
+from hraft.client.mirrors.settings.conversion import MAKES_IT_FAIL, Conversion
 from hraft.client.mirrors.settings.documents import Document, Values
 from hraft.client.mirrors.settings.models import alias_tables, class_of, fields_of, is_model, key_of, may_rename, pydantic_config
-from hraft.client.mirrors.settings.paths import field_at, folders_of
+from hraft.client.mirrors.settings.paths import FLAGS_FOLDER, by_other_folder, field_at, folders_of
 from hraft.client.mirrors.settings.undeclared_entries import UndeclaredEntry
 
 #: The minimum similarity (0 to 1) between a key name and a field name for a "did you mean" suggestion.
@@ -29,6 +31,8 @@ _EXPLAINED_COUNT = 10
 _LISTED_COUNT = 100
 #: The most ignored keys that are compared with the field names after one change of the keys, to find suggestions.
 _COMPARED_COUNT = 200
+#: The most reported folders that are remembered while they are empty, as the folder of a queue often is.
+_REMEMBERED_COUNT = 1000
 _NOT_IN_MEMBER = (
     "passes {} to a union, but the model that pydantic has chosen has no such field; "
     "unless this key is meant to choose that model, delete or correct it, because other keys may be read by the wrong types"
@@ -44,6 +48,9 @@ class IgnoredKeys:
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
         self._reported: set[str] = set()
+        self._reported_folders: set[str] = set()
+        #: Maps each key that stands for its whole folder in the newest warnings to that folder.
+        self._examples: dict[str, str] = {}
         self._remarks: Mapping[str, str] = {}
         #: The keys that match no declared field, but that the model was found to read, for example in a validator.
         self._read: set[str] = set()
@@ -76,7 +83,25 @@ class IgnoredKeys:
         all_remarks = document.remarks | dict.fromkeys(_keys_of_other_members(conversion) - self._reported, _NOT_IN_MEMBER)
         remarks = {name: remark for name, remark in all_remarks.items() if self._remarks.get(name) != remark}
         self._remarks = all_remarks
+        if unread or remarks:
+            self._merge_folders(document, unused, unread, remarks)
         return self._lines(document, remarks, unread)
+
+    def _merge_folders(self, document: Document, unused: set[str], unread: set[str], remarks: dict[str, str]) -> None:
+        """Remove the keys of wholly ignored folders from `unread` and `remarks`. Leave one key of each new folder in `unread`."""
+        refused = {name for name, remark in document.remarks.items() if remark == MAKES_IT_FAIL}
+        known = [*document.used, *document.hidden, *self._read, *(self._remarks.keys() - refused), *declared_folders(document)]
+        if len(self._reported_folders) > _REMEMBERED_COUNT:
+            self._reported_folders &= by_other_folder(unused, known).keys()
+        self._examples = {}
+        for folder, names in by_other_folder(unread | remarks.keys(), known).items():
+            unread.difference_update(names)
+            for name in names:
+                remarks.pop(name, None)
+            if folder != FLAGS_FOLDER and folder not in self._reported_folders:
+                self._reported_folders.add(folder)
+                unread.add(names[0])
+                self._examples[names[0]] = folder
 
     def _lines(self, document: Document, remarks: Mapping[str, str], unread: Collection[str]) -> list[str]:
         groups: dict[str, list[str]] = {}
@@ -103,8 +128,13 @@ class IgnoredKeys:
 
     def _listed(self, names: list[str], explanations: Mapping[str, str] = {}) -> str:
         notes = {name: f" ({explanation.lstrip(',; ')})" for name, explanation in explanations.items()}
-        listed = ", ".join(repr(self._prefix + name) + notes.get(name, "") for name in names[:_LISTED_COUNT])
+        listed = ", ".join(self._label(name) + notes.get(name, "") for name in names[:_LISTED_COUNT])
         return listed if len(names) <= _LISTED_COUNT else f"{listed} and {len(names) - _LISTED_COUNT:,} more"
+
+    def _label(self, name: str) -> str:
+        if name in self._examples:
+            return f"the folder {self._prefix + self._examples[name]!r} with keys such as {self._prefix + name!r}"
+        return repr(self._prefix + name)
 
     def _explanation(self, document: Document, name: str) -> str | None:
         """Return the likely reason why a key is ignored, as a clause to append to the warning; None if there is no hint."""
@@ -135,6 +165,14 @@ def unused_keys(document: Document, values: Values) -> set[str]:
     """
     unused = (values.keys() - document.used) | (document.hidden.keys() & values.keys())
     return {name for name in unused if values[name] or (name and not name.endswith("/"))}
+
+
+def declared_folders(document: Document) -> list[str]:
+    """Return the folders that were read as a model or a mapping, and those into which an `AliasPath` leads."""
+    paths = [
+        folder + key_of(path) for folder, model in document.models.items() for each in fields_of(model) for path in each.paths
+    ]
+    return [*document.models, *document.mappings, *(folders_of(path)[0] for path in paths)]
 
 
 def is_reading_unknown(conversion: Conversion) -> bool:

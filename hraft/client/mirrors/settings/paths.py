@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from copy import copy
 from typing import Any
@@ -10,6 +10,8 @@ from typing import Any
 from hraft.client.mirrors.settings.models import MISSING, computed_names, fields_of, is_model, is_same, is_settings
 
 Path = tuple[str, ...]
+#: The folder below a prefix of settings that is taken to hold feature flags, unless the settings themselves use it.
+FLAGS_FOLDER = "flags/"
 
 
 def folders_of(key: str) -> list[str]:
@@ -19,6 +21,16 @@ def folders_of(key: str) -> list[str]:
     while (end := key.rfind("/", 0, end)) >= 0:
         folders.append(key[: end + 1])
     return [*folders, ""]
+
+
+def by_other_folder(keys: Iterable[str], known: Iterable[str]) -> dict[str, list[str]]:
+    """Group keys by their outermost folder that has none of the `known` keys or folders. Omit keys without such a folder."""
+    known_folders = {"", *(folder for key in known for folder in folders_of(key))}
+    groups: dict[str, list[str]] = {}
+    for key in sorted(keys):
+        if others := [folder for folder in folders_of(key) if folder not in known_folders]:
+            groups.setdefault(others[-1], []).append(key)
+    return groups
 
 
 def folder_of(path: Path) -> str:

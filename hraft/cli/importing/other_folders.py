@@ -1,0 +1,45 @@
+"""Finds and describes the stored folders of which an imported file has no key.
+
+Such a folder may hold a program's flags or data, for example if --prefix is `web/` instead of `web/settings/`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from hraft.cli.printing import counted
+from hraft.cli.store.key_files.entries import Warn
+from hraft.client.mirrors.settings.paths import by_other_folder
+
+_NAMED_COUNT: Final = 20
+
+
+def text_of(key: bytes) -> str:
+    """Decode a key to a string in the same way as a mirror does."""
+    return key.decode("utf-8", "surrogateescape")
+
+
+def other_folders(prefix: bytes, values: Mapping[bytes, bytes], keys: Iterable[bytes]) -> dict[str, list[str]]:
+    """Group `keys` by the folders of which the file (`values`) has no key. A JSON object, even `{}`, counts as a folder."""
+    tables = [key + b"/" for key, value in values.items() if value.startswith(b"{")]
+    return by_other_folder(map(text_of, keys), map(text_of, [prefix, *values, *tables]))
+
+
+def warn_of_pruned_folders(folders: Mapping[str, list[str]], warn: Warn) -> None:
+    largest = sorted(folders, key=lambda folder: -len(folders[folder]))[:_NAMED_COUNT]
+    listed = ", ".join(f"{counted(len(folders[folder]), 'key', ',')} below {folder!r}" for folder in largest)
+    if len(folders) > _NAMED_COUNT:
+        listed += f", and {counted(len(folders) - _NAMED_COUNT, 'more folder', ',')}"
+    if listed:
+        warn(f"--prune deletes folders of which the file has no key: {listed}; if they must stay, --prefix is too short")
+
+
+def refusal_of_folder(prefix: str, folder: str, keys_count: int) -> str:
+    """Return the error message of --model for a stored folder that the model does not read."""
+    base = prefix.removesuffix("/")
+    example = f", such as {base + '/settings/'!r}" if base and not base.endswith("settings") else ""
+    return (
+        f"{folder!r}: the model does not read this folder, which is only in the store and has {counted(keys_count, 'key', ',')}; "
+        f"give the settings a longer prefix{example}, or delete the folder if no program needs it"
+    )

@@ -1,0 +1,197 @@
+"""Settings that share their prefix with feature flags and with a program's data."""
+
+import shlex
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+from pydantic import AliasPath, BaseModel, Field, create_model, model_validator
+
+from hraft.cli.store.history import undo_hint
+from tests.cli.cli_doubles import run
+from tests.cli.store.import_doubles import Node
+from tests.support.mirrored_store import WITH_MODEL, MirroredStore
+
+
+@dataclass
+class Db:
+    host: str = "a"
+    port: int = 1
+
+
+@dataclass
+class Settings:
+    size: int = 1
+    db: Db = field(default_factory=Db)
+
+
+class Open(BaseModel, extra="allow"):
+    size: int = 1
+
+
+class Closed(BaseModel, extra="forbid"):
+    size: int = 1
+
+
+class Refusing(BaseModel):
+    size: int = 1
+
+    @model_validator(mode="before")
+    @classmethod
+    def refuse_other_names(cls, data):
+        if data.keys() - {"size"}:
+            raise ValueError("unknown name")
+        return data
+
+
+class Renaming(BaseModel):
+    size: int = 1
+    pay: bool = True
+
+    @model_validator(mode="before")
+    @classmethod
+    def read_old_table(cls, data):
+        return {**data, **data.get("flags", {})}
+
+
+class OpenRenaming(Renaming, extra="allow"):
+    pass
+
+
+def with_fields(**fields):
+    return create_model("Settings", size=(int, 1), **fields)
+
+
+WITHOUT_FLAGS = [Settings, Open, Closed, Refusing, with_fields(flags=(str, ""))]
+WITH_FLAGS = [
+    Renaming,
+    OpenRenaming,
+    with_fields(flags=(dict[str, bool], {})),
+    with_fields(flags=(Any, None)),
+    with_fields(flags=(Db | None, None)),
+    with_fields(pay=(bool, Field(True, validation_alias=AliasPath("flags", "pay")))),
+]
+
+
+@pytest.fixture
+def store():
+    with MirroredStore() as store:
+        yield store
+
+
+def fill(store, *names):
+    for name in names:
+        store.put(name, "off")
+
+
+def imports(store, *options, model=None, text="size = 2"):
+    return store.imports(text, "toml", *options, *(WITH_MODEL if model else ()), model=model)
+
+
+@pytest.mark.parametrize("model", [None, *WITHOUT_FLAGS])
+@pytest.mark.parametrize("options", [(), ("--prune",)])
+def test_an_import_leaves_the_flags_alone(store, model, options):
+    store.put("flags/pay", "5%")
+    outcome = imports(store, *options, model=model)
+    assert {"flags/pay": b"5%", "size": b"2"} == store.keys()
+    assert [True] * len(options) == ["keeps 1 key below 'p/flags/'" in each for each in outcome.warnings]
+
+
+@pytest.mark.parametrize("model", WITH_FLAGS)
+@pytest.mark.parametrize("value", ["off", "perhaps"])
+def test_flags_that_the_model_reads_are_pruned(store, model, value):
+    store.put("flags/pay", value)
+    assert "1 key below 'p/flags/'" in imports(store, "--prune", model=model).messages
+    assert {"size": b"2"} == store.keys()
+
+
+@pytest.mark.parametrize(("text", "is_kept"), [("flags.new = true", False), ("[flags]", False), ("flags = '-O2'", True)])
+def test_flags_are_pruned_if_the_file_has_that_table(store, text, is_kept):
+    fill(store, "flags/pay")
+    assert is_kept == bool(imports(store, "--prune", text=text).warnings)
+    assert is_kept == ("flags/pay" in list(store.keys()))
+
+
+@pytest.mark.parametrize("model", [None, Settings])
+@pytest.mark.parametrize("options", [(), ("--dry-run",)])
+def test_each_pruned_folder_is_named_with_its_count(store, model, options):
+    fill(store, "old", "db/old", "db/rows/1", "orders/1", "orders/2/paid", "settings/size")
+    [warning] = imports(store, "--prune", *options, model=model, text="db.port = 2").warnings
+    assert ": 2 keys below 'p/orders/', 1 key below 'p/db/rows/', 1 key below 'p/settings/';" in warning
+
+
+def test_the_warning_names_the_largest_of_many_folders(store):
+    fill(store, *(f"{number}/a" for number in range(30)), "orders/1", "orders/2")
+    [warning] = imports(store, "--prune").warnings
+    assert "2 keys below 'p/orders/'" in warning
+    assert "and 11 more folders" in warning
+
+
+def test_a_refusal_has_one_line_for_a_folder_and_no_line_advises_pruning(store):
+    fill(store, "old", "orders/1", "orders/2", "flags/pay")
+    outcome = imports(store, model=Settings)
+    [line] = [each for each in outcome.errors if "orders" in each]
+    assert "longer prefix, such as 'p/settings/'" in line
+    assert "--prune" not in outcome.messages
+    assert "size" not in list(store.keys())
+
+
+def test_a_wrong_key_in_a_folder_of_the_model_is_still_named(store):
+    fill(store, "db/hots", "flags/pay")
+    assert "--prune deletes it); did you mean 'p/db/host'?" in imports(store, model=Settings).messages
+
+
+def test_a_prefix_without_its_slash_is_refused_in_one_line(store):
+    fill(store, "flags/pay", "settings/size", "orders/1")
+    outcome = imports(store, "--prefix", "p", model=Settings)
+    assert (2, 2) == (outcome.exit_code, len(outcome.errors))
+    assert "such as 'p/settings/'" in outcome.errors[0]
+
+
+def test_an_export_is_imported_without_a_warning(store):
+    assert (0, [], []) == store.imports('{"db/port": "2", "size": "3"}', "json", *WITH_MODEL, model=Settings)
+    assert "could not compare" in store.imports('{"db/port": 2}', "json", *WITH_MODEL, model=Settings).messages
+
+
+def test_the_hint_with_an_export_also_undoes_the_first_flags(monkeypatch, tmp_path):
+    async def no_command(*_):
+        return None
+
+    monkeypatch.setattr(undo_hint, "_working_command", no_command)
+    monkeypatch.chdir(tmp_path)
+    node = Node()
+    node.set({"p/size": "1"})
+    result, _ = node.imports({"size": 2, "flags": {"pay": "off"}}, "--prefix", "p/")
+    for line in result.stderr.splitlines():
+        if line.startswith("  hraft "):
+            command, _, file_name = line.partition(" > ")
+            _, printed = run(node, *shlex.split(command)[1:])
+            if file_name:
+                (tmp_path / file_name).write_text(printed)
+    assert {"p/size": "1"} == node.values("p/")
+
+
+@pytest.mark.parametrize("model", WITHOUT_FLAGS)
+def test_a_mirror_does_not_warn_of_flags(store, model):
+    store.put("flags/pay", "5%")
+    store.mirror(model)
+    assert [] == store.log
+
+
+@pytest.mark.parametrize("model", [Settings, Closed, Refusing, Renaming])
+def test_a_mirror_warns_once_of_a_folder_even_if_it_was_empty_in_between(store, model):
+    store.mirror(model)
+    for name in "orders/1", "orders/2/paid":
+        fill(store, name, f"{name}0")
+        store.cluster.advance(0)
+        store.delete(name)
+        store.delete(f"{name}0")
+        store.cluster.advance(0)
+    [warning] = store.log
+    assert "'p/orders/'" in warning
+
+
+def test_a_mirror_warns_of_each_wrong_key_in_a_folder_that_it_reads(store):
+    fill(store, "flags/hots", "flags/prot")
+    store.mirror(with_fields(flags=(Db | None, None)))
+    assert 2 == len(store.log)
