@@ -148,4 +148,6 @@ def _obstacle(changes: list[PastChange], stored: KeyValue | None) -> str:
 
 def _may_be_increment(change: PastChange) -> bool:
     """Return whether an increment could have made this change. The watch history cannot tell an increment from a put."""
+    if change.old is not None and number_in(change.old) is None:
+        return False
     return not change.is_from_journal and change.new is not None and number_in(change.new) is not None

@@ -200,6 +200,13 @@ def test_without_a_journal_a_single_integer_needs_its_key():
     assert {} == node.contents()
 
 
+def test_an_integer_that_has_replaced_other_text_is_no_counter():
+    node = HistoryNode(is_recorded=False)
+    node.write("p/flag", "0.5%")
+    assert "counter" not in node.hraft("undo", *PREFIX, node.write("p/flag", "1"))[2]
+    assert {"p/flag": "0.5%"} == node.contents()
+
+
 def test_half_a_revision_is_not_undone_in_silence_after_the_limit_for_one_key():
     node = HistoryNode()
     wrong = set_all(node, ["p/a", "p/b"], "x")
