@@ -35,11 +35,12 @@ def warn_of_pruned_folders(folders: Mapping[str, list[str]], warn: Warn) -> None
         warn(f"--prune deletes folders of which the file has no key: {listed}; if they must stay, --prefix is too short")
 
 
-def refusal_of_folder(prefix: str, folder: str, keys_count: int) -> str:
+def refusal_of_folder(prefix: str, folder: str, keys_count: int, nearest: str | None) -> str:
     """Return the error message of --model for a stored folder that the model does not read."""
     base = prefix.removesuffix("/")
     example = f", such as {base + '/settings/'!r}" if base and not base.endswith("settings") else ""
+    suggestion = f"; or did you mean {nearest!r}?" if nearest else ""
     return (
         f"{folder!r}: the model does not read this folder, which is only in the store and has {counted(keys_count, 'key', ',')}; "
-        f"give the settings a longer prefix{example}, or delete the folder if no program needs it"
+        f"give the settings a longer prefix{example}, or delete the folder if no program needs it{suggestion}"
     )

@@ -36,9 +36,13 @@ def warning_for_change(stored: KeyValue, value: bytes) -> str | None:
     if not _is_boolean(old) or _is_boolean(new) or None not in (number_of(old), number_of(new)):
         return None
     with suppress(ValueError, RecursionError):
-        if isinstance(json.loads(new), dict):
+        definition = json.loads(new)
+        if isinstance(definition, dict) and "variants" in definition:
             return None
-    return f"{change} makes its boolean checks return their defaults; write on, off, a percentage such as 10%, or a JSON object"
+    return (
+        f"{change} makes its boolean checks return their defaults; "
+        "for such checks, write on, off, a percentage such as 10%, or a definition with variants"
+    )
 
 
 def _is_boolean(text: str) -> bool:

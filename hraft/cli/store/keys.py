@@ -298,12 +298,12 @@ def watch(
 ) -> None:
     """Print each change of KEY, or of all keys with a prefix, until Ctrl-C. Reconnects to another node if one fails.
 
-    With a COMMAND (hraft watch --prefix config/ -- systemctl reload nginx), run the command for each change instead, one run at a
-    time. If a key changes again before the run for its previous change has started, the command runs once, with the latest value.
-    The command finds the change in the environment variables HRAFT_CHANGE_KEY, HRAFT_CHANGE_VALUE, HRAFT_CHANGE_TYPE (put or
-    delete) and HRAFT_CHANGE_REVISION. The command also receives the value on stdin. HRAFT_CHANGE_VALUE is not set for a delete,
-    or if the value is too large for a variable or has NUL bytes. With --reload, the command gets neither the variables nor the
-    value. In that mode, changes that arrive during a run cause a single further run.
+    With a COMMAND (hraft watch --prefix web/settings/ -- systemctl reload nginx), run the command for each change instead, one
+    run at a time. If a key changes again before the run for its previous change has started, the command runs once, with the
+    latest value. The command finds the change in the environment variables HRAFT_CHANGE_KEY, HRAFT_CHANGE_VALUE,
+    HRAFT_CHANGE_TYPE (put or delete) and HRAFT_CHANGE_REVISION. The command also receives the value on stdin. HRAFT_CHANGE_VALUE
+    is not set for a delete, or if the value is too large for a variable or has NUL bytes. With --reload, the command gets neither
+    the variables nor the value. In that mode, changes that arrive during a run cause a single further run.
 
     With a COMMAND, the watch waits indefinitely for unreachable nodes. The exception is the first connection with --count or
     --since, which can time out. If the cluster is restored from a backup, the watch runs the command for each key that the

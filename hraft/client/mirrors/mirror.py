@@ -168,8 +168,8 @@ class _AsyncMirror(MirrorHandle[F]):
 class Mirror(_AsyncMirror[Synchronizer], KeysHandle):
     """A live copy of all keys with a prefix. Reading it is as fast as reading a dict, and needs no node.
 
-        async with client.mirror("flags/") as flags:
-            flags["dark"].text  # the value of flags/dark
+        async with client.mirror("web/settings/") as settings:
+            settings["dark"].text  # the value of web/settings/dark
 
     The mirror is fully loaded when the block begins, and then follows every change. All changes of one revision appear at the
     same moment. While no node responds, the mirror keeps its content; see `age_seconds`. It is safe to iterate while changes

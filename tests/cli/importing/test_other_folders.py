@@ -108,7 +108,7 @@ def test_flags_that_the_model_reads_are_pruned(store, model, value):
 @pytest.mark.parametrize(("text", "is_kept"), [("flags.new = true", False), ("[flags]", False), ("flags = '-O2'", True)])
 def test_flags_are_pruned_if_the_file_has_that_table(store, text, is_kept):
     fill(store, "flags/pay")
-    assert is_kept == bool(imports(store, "--prune", text=text).warnings)
+    assert ("flags.new" not in text) == bool(imports(store, "--prune", text=text).warnings)
     assert is_kept == ("flags/pay" in list(store.keys()))
 
 
@@ -195,3 +195,23 @@ def test_a_mirror_warns_of_each_wrong_key_in_a_folder_that_it_reads(store):
     fill(store, "flags/hots", "flags/prot")
     store.mirror(with_fields(flags=(Db | None, None)))
     assert 2 == len(store.log)
+
+
+def test_a_misspelled_folder_is_reported_each_time_and_the_refusal_suggests_the_field(store):
+    store.mirror(Settings)
+    fill(store, "dbs/host")
+    store.cluster.advance(0)
+    assert "did you mean 'p/db/host'?" in imports(store, model=Settings).messages
+    store.delete("dbs/host")
+    store.cluster.advance(0)
+    for name in "dbs/port", "dbs/host":
+        fill(store, name)
+        store.cluster.advance(0)
+    assert 2 == len(store.log)
+
+
+@pytest.mark.parametrize(("text", "has_warning"), [("size = 2", True), ("pay = 'on'", False)])
+def test_settings_that_would_replace_all_flags_get_a_warning(store, text, has_warning):
+    fill(store, "flags/pay", "flags/old")
+    outcome = imports(store, "--prefix", "p/flags/", "--prune", "--dry-run", text=text)
+    assert has_warning == ("deletes 2 keys below 'p/flags/'" in outcome.messages)

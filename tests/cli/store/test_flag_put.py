@@ -30,6 +30,7 @@ def node_with(value, key=KEY):
         ("0", "of"),
         ("on", "5"),
         ("on", ""),
+        ("on", '{"enabled": true}'),
         ("on", "{state: ENABLED}"),
     ],
 )

@@ -24,6 +24,8 @@ from hraft.client.mirrors.settings.undeclared_entries import UndeclaredEntry
 
 #: The minimum similarity (0 to 1) between a key name and a field name for a "did you mean" suggestion.
 _SUGGESTION_RATIO = 0.6
+#: With this similarity to a field name, a folder counts as misspelled, and not as a folder of data.
+_MISSPELLING_RATIO = 0.8
 #: The most ignored keys that get an explanation after one change of the keys. If more keys than this are unread, they all share
 #: one log line. If more keys than this have another warning, the keys with the same warning share one line.
 _EXPLAINED_COUNT = 10
@@ -98,6 +100,10 @@ class IgnoredKeys:
             unread.difference_update(names)
             for name in names:
                 remarks.pop(name, None)
+            # A misspelled folder is reported again after it was empty, because the mistake has then been made again.
+            is_suspect = folder in self._reported_folders and _is_misspelled(document, folder)
+            if is_suspect and sum(name.startswith(folder) for name in unused) <= len(names):
+                self._reported_folders.discard(folder)
             if folder != FLAGS_FOLDER and folder not in self._reported_folders:
                 self._reported_folders.add(folder)
                 unread.add(names[0])
@@ -219,6 +225,12 @@ def _keys_of_other_members(conversion: Conversion) -> set[str]:
             with suppress(Exception):  # A default factory of the application may raise.
                 found |= {f"{key}/{name}" for name in conversion.document.keys_without_field(chosen, values)}
     return found
+
+
+def _is_misspelled(document: Document, folder: str) -> bool:
+    """Return whether the name of an unknown folder is almost that of a field."""
+    outer = _model_folder(document, folder)
+    return outer in document.models and bool(most_similar(folder[len(outer) : -1], document.models[outer], _MISSPELLING_RATIO))
 
 
 def _model_folder(document: Document, name: str) -> str:
