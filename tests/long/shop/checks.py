@@ -19,6 +19,7 @@ OF_THE_MACHINE = (
     "the reactor was blocked for",
     "this process may open only",
     "this process was blocked or paused",
+    "overloaded: a new TLS connection has waited",
     "no node serves requests: .*no response within",
     # This summary covers the last minute, so it can also come a step after an election.
     "slow writes: ",
