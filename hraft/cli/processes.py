@@ -130,6 +130,14 @@ def has_members(group: int) -> bool:
     return True
 
 
+def has_exited(pid: int) -> bool:
+    """Return whether a child process has certainly exited, without reaping it. Only Linux is checked."""
+    try:
+        return IS_LINUX and os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+    except ChildProcessError:  # The child has already been reaped.
+        return True
+
+
 def start_reaper(report: Callable[[int, int], None]) -> Thread:
     """Start and return a thread that reaps child processes until none is left.
 

@@ -26,10 +26,12 @@ from hraft.cli.locking.lock_holders import break_lock, show_locks
 from hraft.cli.printing import field, print_error, shown
 from hraft.cli.session import Session, bytes_of, pass_session
 from hraft.client.client import Client
+from hraft.client.drivers.interface import monotonic_seconds
 from hraft.client.errors import LockLost
 from hraft.client.recipes.contender import Contender, this_program
 from hraft.client.recipes.elections import Incumbent
 from hraft.client.transactions import Fence
+from hraft.operating_system import IS_LINUX
 
 #: The interval for polling whether the command's processes have exited, once they are being terminated.
 _LOOK_SECONDS = 0.05
@@ -40,6 +42,8 @@ _TERMINATE_PART, _KILL_PART = 1 / 5, 1 / 10
 _RELAY_SECONDS = 0.5
 #: The exit codes with which `timeout` reports that it has killed its command. It does not wait for that command's children.
 _KILLED_CODES = (124, 137)
+#: The exit code after --max-time, which is also that of GNU's `timeout`.
+_OVERDUE_CODE = 124
 #: How long the processes that `timeout` has signalled can clean up before they get another SIGTERM.
 _CLEANUP_SECONDS = 3.0
 #: Python ignores these signals from startup. They are reset to their default action for the child process, which would otherwise
@@ -77,6 +81,8 @@ class Child:
         """
         #: Whether the command was terminated because the lock was lost, or its lease was about to expire.
         self.is_lost = False
+        #: Whether the command was terminated because it had reached its time limit.
+        self.is_overdue = False
         self._reactor = reactor
         self._ttl_seconds = ttl_seconds
         self._remaining_seconds = remaining_seconds
@@ -135,6 +141,19 @@ class Child:
             self._begin_relay()
             self._look()
 
+    def stop_at(self, deadline: float) -> None:
+        """Terminate the command at this time of `monotonic_seconds`, unless it has ended or is being terminated by then."""
+        if self._code is not None or self._kill_at_seconds is not None or processes.has_exited(self._pid):
+            return
+        # The reactor's timers follow the wall clock, and fire early if that clock is set forward. So check the time at each call.
+        remaining_seconds = deadline - monotonic_seconds()
+        if remaining_seconds > 0:
+            self._reactor.callLater(remaining_seconds, self.stop_at, deadline)
+            return
+        self.is_overdue = True
+        self.terminate()
+        self._warn("the command has reached its time limit (--max-time), so hraft is stopping it")
+
     def lose(self) -> None:
         """Kill the command and, on Linux, its descendants immediately, because another client may already hold the lock."""
         self.is_lost = True
@@ -171,6 +190,8 @@ class Child:
         """Poll until all of the command's processes have exited. Send SIGKILL when the grace period or the lease runs out."""
         assert self._kill_at_seconds is not None
         is_expiring = self._remaining_seconds() <= self._ttl_seconds * _KILL_PART
+        if is_expiring and self.is_overdue:
+            self.is_lost = True
         if is_expiring or self._reactor.seconds() >= self._kill_at_seconds:
             self._kill_all(self.is_lost or is_expiring)
         # The reaper thread runs until no child process is left, so it shows whether any remain. Listing the descendants in /proc
@@ -325,6 +346,12 @@ ttl_option = click.option(
 wait_option = click.option(
     "--wait", "wait_seconds", type=Seconds(min=0), help="Seconds to wait for the lock; 0 means a single attempt."
 )
+max_time_option = click.option(
+    "--max-time",
+    "max_time_seconds",
+    type=Seconds(min=0, min_open=True),
+    help="Stop COMMAND when it has run for this long, such as 90s or 1h, and exit with code 124.",
+)
 
 
 class LockingCommand(click.Command):
@@ -353,6 +380,7 @@ class LockingCommand(click.Command):
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @ttl_option
 @wait_option
+@max_time_option
 @click.option(
     "--limit",
     type=click.IntRange(1, limits.LOCK_HOLDERS_COUNT),
@@ -373,6 +401,7 @@ def lock(
     command: tuple[str, ...],
     ttl: int,
     wait_seconds: float | None,
+    max_time_seconds: float | None,
     limit: int,
     description: str,
     is_shown: bool,
@@ -397,8 +426,11 @@ def lock(
 
     A command counts as killed if a signal ends it, or if it exits with 124 or 137, as `timeout` does. On Linux, hraft then stops
     the command's remaining processes, including daemons, before it releases the lock. After any other exit code, they are left
-    running, and hraft names them unless the code is 0. To limit the time of a job, put `timeout` around the whole COMMAND,
-    without --foreground: `hraft lock NAME -- timeout 1h ./job`.
+    running, and hraft names them unless the code is 0.
+
+    --max-time counts from the start of the command, including any time for which Ctrl-Z has suspended it. At the limit, hraft
+    stops the command as after SIGTERM, keeps the lock until the command has ended, and exits with code 124. On systems other than
+    Linux, that stops only the command's first process, so put GNU's `timeout` around the whole COMMAND there.
 
     hraft may not signal a process of another user, such as a job under `sudo`. So `sudo` always gets SIGTERM first, and passes it
     on to the job. If the job or one of its child processes continues, hraft prints a warning at once, and waits for it to end.
@@ -407,6 +439,8 @@ def lock(
     A script without `#!` is run by `/bin/sh`. If the command cannot be run, for example because it is not executable, `hraft`
     exits with code 2 before it takes the lock.
     """
+    if max_time_seconds is not None and not command:
+        raise click.UsageError("--max-time needs a COMMAND, as in: hraft lock NAME --max-time 1h -- ./job")
     if is_shown or is_broken:
         if command or (is_shown and is_broken):
             raise click.UsageError("--show and --break take a NAME and nothing else")
@@ -420,7 +454,7 @@ def lock(
         return
     from hraft.cli.reactor import run_in_reactor
 
-    runner = CommandRunner(command, session.warn) if command else None
+    runner = CommandRunner(command, session.warn, max_time_seconds) if command else None
 
     async def body(client: Client) -> int:
         if runner is not None:
@@ -448,12 +482,18 @@ def lock(
 class CommandRunner:
     """Runs a user's command while a lock is held. The constructor raises UsageError if the command cannot be run."""
 
-    def __init__(self, command: tuple[str, ...], warn: Callable[[str], None]) -> None:
+    def __init__(self, command: tuple[str, ...], warn: Callable[[str], None], max_time_seconds: float | None = None) -> None:
         if not hasattr(os, "posix_spawnp"):
             raise click.UsageError(
                 "this system cannot stop a command in time when its lock is lost; use WSL or the Python client"
             )
         processes.check_program(command)
+        if max_time_seconds is not None and not IS_LINUX:
+            warn(
+                "on this system, --max-time stops only the command's first process, and its child processes can continue without "
+                "the lock; put GNU's `timeout` around the whole command instead"
+            )
+        self._max_time_seconds = max_time_seconds
         self._command = command
         self._warn = warn
         self._is_started = False
@@ -473,6 +513,8 @@ class CommandRunner:
     async def run(self, held: Contender, **variables: str) -> int | None:
         """Run the command, and return its exit code, or None if it was terminated because the lock was lost or about to expire.
 
+        After the time limit, the exit code is 124, even if the command has answered SIGTERM with exit code 0.
+
         `held` holds the lock. `variables` are added to the command's environment.
         """
         from twisted.internet import reactor
@@ -481,11 +523,16 @@ class CommandRunner:
         environment = {**os.environ, "HRAFT_FENCE": str(fence.revision), "HRAFT_FENCE_KEY": shown(fence.key), **variables}
         # Set the flag before starting the command, because the command may already receive Ctrl-C before `Child()` returns.
         self._is_started = True
+        started_at = monotonic_seconds()
         child = Child(reactor, self._command, environment, lease.ttl_seconds, lambda: lease.remaining_seconds, self._warn)
         self._child = child
         held.on_lost(child.lose)
+        if self._max_time_seconds is not None:
+            child.stop_at(started_at + self._max_time_seconds)
         code = await child.ended()
-        return None if child.is_lost else code
+        if child.is_lost:
+            return None
+        return _OVERDUE_CODE if child.is_overdue else code
 
 
 @click.command()

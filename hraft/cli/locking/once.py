@@ -9,7 +9,7 @@ import click
 
 from hraft.cli.duration_options import Seconds
 from hraft.cli.locking.lock_holders import show_job
-from hraft.cli.locking.locks import CommandRunner, LockingCommand, ttl_option
+from hraft.cli.locking.locks import CommandRunner, LockingCommand, max_time_option, ttl_option
 from hraft.cli.printing import print_error
 from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, bytes_of, pass_session
@@ -29,6 +29,7 @@ from hraft.client.recipes.once import Job, present_period
 )
 @ttl_option
 @click.option("--wait", "wait_seconds", type=Seconds(min=0), help="Seconds to wait while another machine runs the job.")
+@max_time_option
 @click.option(
     "--show",
     "is_shown",
@@ -44,6 +45,7 @@ def once(
     period: str | None,
     ttl: int,
     wait_seconds: float | None,
+    max_time_seconds: float | None,
     is_shown: bool,
 ) -> None:
     """Run COMMAND unless JOB is done for this period or a later one (hraft once JOB --every 1d -- COMMAND ...).
@@ -52,6 +54,8 @@ def once(
     COMMAND fails or its machine dies, even if COMMAND had already done its work. The exit code is 0 if the period was done
     already; otherwise it is the same as for `hraft lock`. The environment variable HRAFT_PERIOD contains the period, and
     HRAFT_FENCE the fencing token.
+
+    At --max-time, hraft stops COMMAND, and exits with code 124. The period is then not done, even if COMMAND exits with code 0.
 
     COMMAND counts as killed if a signal ends it, or if it exits with 124 or 137, as `timeout` does. On Linux, hraft then stops
     its remaining processes before another machine takes over. `hraft lock --help` has the details.
@@ -66,7 +70,7 @@ def once(
     if not job:
         raise click.UsageError("the name of the JOB must not be empty")
     if is_shown:
-        if command or every is not None or period is not None:
+        if command or every is not None or period is not None or max_time_seconds is not None:
             raise click.UsageError("--show takes a JOB and nothing else")
         show_job(session, job)
         return
@@ -78,7 +82,7 @@ def once(
         wanted = check_period(period or "") if every is None else present_period(every)
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-    runner = CommandRunner(command, session.warn)
+    runner = CommandRunner(command, session.warn, max_time_seconds)
 
     def tell(text: str, is_usual: bool = True) -> None:
         # Print routine messages only to a terminal, because cron sends an email for any output.

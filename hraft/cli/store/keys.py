@@ -311,7 +311,7 @@ def watch(
 
     If the command fails, the watch continues, and does not run the command again until the next change. The watch waits only
     for the command itself. So child processes that outlive the command, as after `timeout`, can overlap with the next run. To
-    have them stopped after `timeout` on Linux, use the command `hraft lock NAME -- timeout 1h ./job`.
+    limit the time of a run and of its child processes on Linux, use the command `hraft lock NAME --max-time 1h -- ./job`.
 
     The watch never restarts a running command. So COMMAND must not be a server, but a command that reloads the server and exits.
 

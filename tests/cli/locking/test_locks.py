@@ -123,3 +123,29 @@ def child_with_protected_process(monkeypatch: pytest.MonkeyPatch, ttl_seconds: f
     monkeypatch.setattr(processes, "protected_processes", lambda: [processes.ProtectedProcess(JOB, SUDO, "job")])
     child = locks.Child(clock, ("script",), {}, ttl_seconds, lambda: ttl_seconds - clock.seconds(), lambda _: None)
     return clock, child, killed_at
+
+
+@needs_posix
+@pytest.mark.parametrize("is_linux", [True, False])
+def test_a_time_limit_warns_where_it_reaches_only_the_first_process(monkeypatch, is_linux):
+    monkeypatch.setattr(locks, "IS_LINUX", is_linux)
+    warnings = []
+    locks.CommandRunner(("true",), warnings.append)
+    locks.CommandRunner(("true",), warnings.append, 60)
+    assert ([] if is_linux else [True]) == ["GNU's `timeout`" in warning for warning in warnings]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "lock a --max-time 1h",
+        "lock a --show --max-time 1h",
+        "once a --show --max-time 1h",
+        "lock a --max-time 0 true",
+        "once a --every 1d --max-time -1 true",
+    ],
+)
+def test_a_time_limit_needs_a_command_and_a_time_above_zero(line):
+    result, _ = run(Mock(side_effect=AssertionError), *line.split())
+    assert 2 == result.exit_code
+    assert "No such option" not in result.stderr

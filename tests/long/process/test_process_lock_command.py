@@ -170,10 +170,10 @@ def test_nohup(node: Node, holders: list[Holder]) -> None:
 class Terminal:
     """An interactive shell on a terminal."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, options: str = "") -> None:
         pid, self.descriptor = pty.fork()
         if pid == 0:
-            lock = f"{sys.executable} -m hraft lock job --"
+            lock = f"{sys.executable} -m hraft lock job {options} --"
             environment = {"HRAFT_ENDPOINTS": f"http://{node.http_address}", "PS1": "$? READY ", "TERM": "dumb", "LOCK": lock}
             os.execvpe("bash", ["bash", "--norc", "--noprofile", "-i"], {**node.cluster.environment, **environment})
         self.pid = pid
@@ -200,9 +200,10 @@ class Terminal:
         os.waitpid(self.pid, 0)
 
 
-def test_on_a_terminal(node: Node) -> None:
+@pytest.mark.parametrize("options", ["", "--max-time 1h"])
+def test_on_a_terminal(node: Node, options: str) -> None:
     """Reading from the terminal, Ctrl-C and Ctrl-Z work as without a lock."""
-    terminal = Terminal(node)
+    terminal = Terminal(node, options)
     try:
         terminal.expect("0 READY ")
         terminal.type("$LOCK sh -c 'echo u''p; read word; echo got $word; exit 3'\n")

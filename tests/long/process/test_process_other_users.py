@@ -21,8 +21,9 @@ pytestmark = needs_linux
 
 #: Runs hraft, which gets the kernel's error for another user's process if it signals a process with the argument "other-user".
 HRAFT = """
-import os, runpy
+import os, runpy, signal
 from hraft.cli import processes
+from hraft.cli.locking import locks
 
 def kill(pid, number, kill=os.kill):
     try:
@@ -36,6 +37,10 @@ def kill(pid, number, kill=os.kill):
 
 os.kill = kill
 processes.GRACE_SECONDS = 1.0
+# The clock of --max-time stands still until SIGUSR1.
+signals = []
+signal.signal(signal.SIGUSR1, lambda *_: signals.append(1))
+locks.monotonic_seconds = signals.__len__
 runpy.run_module("hraft", run_name="__main__")
 """
 #: Passes SIGTERM on to the job, as sudo does. Version 1.9.9 drops a signal from its own process group.
@@ -174,3 +179,15 @@ def test_the_job_gets_exactly_one_sigterm(start, version, cause):
     run.report()
     os.kill(run.job_pid, signal.SIGKILL)
     assert b"passed on\n" == run.process.stdout.read()
+
+
+@pytest.mark.parametrize("reaction", [EXITS, CONTINUES])
+def test_at_the_time_limit_the_lock_is_kept_until_the_job_has_ended(start, node, reaction) -> None:
+    run = start((*LOCK, "--max-time", "50ms"), reaction, "1.9.9")
+    run.process.send_signal(signal.SIGUSR1)
+    if reaction == CONTINUES:
+        assert "keeping the lock" in run.report()
+        assert 1 == node.ask("GET", "/v1/locks").json()["count"]
+        os.kill(run.job_pid, signal.SIGKILL)
+    assert 124 == run.process.wait(PATIENCE_SECONDS)
+    assert not is_running(run.job_pid)
