@@ -88,6 +88,13 @@ def no_open_mirrors() -> None:
 
 
 @pytest.fixture(autouse=True)
+def no_earlier_warnings() -> None:
+    """The warnings of earlier tests must not suppress a warning in this one."""
+    if (usage_warnings := sys.modules.get("hraft.client.usage_warnings")) is not None:
+        usage_warnings.process_limit = usage_warnings.WarningLimit()
+
+
+@pytest.fixture(autouse=True)
 def clean_reactor() -> Iterator[None]:
     """Fail a test that leaves a timer or a socket in the reactor, where it would disturb a later test."""
     before = _in_reactor()

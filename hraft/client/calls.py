@@ -12,6 +12,7 @@ from weakref import WeakKeyDictionary
 import msgspec
 from msgspec.structs import replace
 
+from hraft.client import usage_warnings
 from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import ClientError, ConditionFailed, KeyNotFound, LeaseNotFound, Refused, Unavailable
 from hraft.client.results import DeleteResult, GetDone, KeyValue, LeaseListed, LeaseTimes, Page, PutResult, TxnResult
@@ -148,11 +149,7 @@ class Calls:
         age = response.headers.get("x-hraft-age-ms", "")
         page = encoding.read_page(response.body, int(age) / 1000 if age.isdigit() else None)
         if page.next is not None and limit is None and after is None:
-            text = (
-                "get_many returned only the first %d of %d keys: use `items` to read all keys, "
-                "or pass `limit=` if the program follows `next` or needs only the revision"
-            )
-            self._scope.log.warn_once(text, len(page.pairs), page.count)
+            self._scope.log.warn_once(usage_warnings.FIRST_PAGE, len(page.pairs), page.count, place=repr((prefix, start)))
         if not page.count and prefix is not None and after is None:
             self._scope.log.prefix_is_empty(to_bytes(prefix))
         return page
@@ -343,8 +340,9 @@ class Calls:
             raise ValueError("pass a key, a prefix, or start and end, and only one of these")
         query: list[Pair] = range_query(prefix, start, end) if key is None else [("key", to_bytes(key, "a key"))]
         if key is not None and to_bytes(key).endswith(b"/"):
-            text = "watch(%r) watches a single key: to watch all keys with that prefix, pass prefix=%r"
-            self._scope.log.warn_once(text, key, key)
+            self._scope.log.warn_once(usage_warnings.WATCHED_FOLDER, key, key, place=to_bytes(key))
+        if (watched := key or prefix) and to_bytes(watched).endswith(b"*"):
+            self._scope.log.warn_once(usage_warnings.WATCHED_WILDCARD, watched, place=to_bytes(watched))
         query += [("prev", None)] if previous else []
         timeouts = self._caller.timeouts.deadline_seconds if reconnect_timeout_seconds is None else reconnect_timeout_seconds
         first_revision = None if since is None else to_integer(since, "since")

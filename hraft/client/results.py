@@ -3,16 +3,39 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Literal, TypeAlias
+from typing import ClassVar, Literal, TypeAlias
 
 from msgspec import Struct
 
+from hraft.client import usage_warnings
 
-class KeyValue(Struct, frozen=True, gc=False):
+#: Compares two results of the same class. It is faster than their `==`, which matters for all the records of a mirror.
+fields_equal = Struct.__eq__
+
+
+class _WrappedValue(Struct, frozen=True):
+    """A result that logs a warning if it is compared with a plain value, as in `client.get(key) == "on"`."""
+
+    _meant_fields: ClassVar[str] = "`.deleted_count`"
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, (str, bytes, int, float)):
+            line = usage_warnings.program_line()
+            names = type(self).__name__, type(other).__name__, self._meant_fields
+            usage_warnings.warn_once(usage_warnings.PLAIN_COMPARISON, line, *names, place=line)
+        return fields_equal(self, other)
+
+    __ne__ = object.__ne__  # This inverts `__eq__`, which the method of `Struct` does not call.
+    __hash__ = Struct.__hash__
+
+
+class KeyValue(_WrappedValue, frozen=True, gc=False):
     """A key with its value and metadata.
 
     `value` is empty if only keys were requested. `lease` is None if the key is not attached to a lease.
     """
+
+    _meant_fields = "`.text` or `.value`"
 
     key: bytes
     value: bytes
@@ -41,7 +64,7 @@ class PutResult(Struct, frozen=True):
     previous: KeyValue | None = None
 
 
-class DeleteResult(Struct, frozen=True):
+class DeleteResult(_WrappedValue, frozen=True):
     """The number of deleted keys, and the revision of the store afterwards. The result is false if no key was deleted."""
 
     deleted_count: int
@@ -80,7 +103,7 @@ class PutDone(Struct, frozen=True):
     previous: KeyValue | None = None
 
 
-class DeleteDone(Struct, frozen=True):
+class DeleteDone(_WrappedValue, frozen=True):
     """The result of a Delete in a transaction, which is false if no key was deleted.
 
     `previous` has the deleted records, if they were requested.

@@ -11,12 +11,13 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from datetime import timedelta
-from functools import cache
 from math import ceil, isfinite
 from operator import index
 from typing import TYPE_CHECKING, Generic, Literal, NoReturn, SupportsIndex, TypeAlias, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, StructMeta
+
+from hraft.client import usage_warnings
 
 Target: TypeAlias = Literal["value", "version", "create_revision", "mod_revision", "lease"]
 Relation: TypeAlias = Literal["=", "!=", "<", ">"]
@@ -107,14 +108,6 @@ class Comparison(Struct, frozen=True):
         )
 
 
-@cache
-def _warn_of_byte_order() -> None:
-    """Log a warning, once per process. A Python warning would break a right program that runs with `-W error`."""
-    import logging  # Imported late, so that short scripts do not pay for it.
-
-    logging.getLogger("hraft").warning("%s. This does not matter if all the numbers have the same length", _BYTE_ORDER)
-
-
 class _Side(Generic[_Operand]):
     """The left side of a comparison, with Python's comparison operators."""
 
@@ -132,7 +125,7 @@ class _Side(Generic[_Operand]):
             raise TypeError(f"value must be compared to bytes or str, and not to {operand!r}. Note that {_BYTE_ORDER}")
         value = to_bytes(operand)
         if relation in ("<", ">") and _UNPADDED_NUMBER.fullmatch(value):
-            _warn_of_byte_order()
+            usage_warnings.warn_once(usage_warnings.BYTE_ORDER, _BYTE_ORDER, place=usage_warnings.program_line())
         return Comparison(self._key, self._target, relation, value, self._is_prefix)
 
     def __eq__(self, operand: _Operand) -> Comparison:  # type: ignore[override]
@@ -164,8 +157,8 @@ class Compare:
     The attributes are `value`, `version`, `create_revision`, `mod_revision` and `lease`. The operators are `==`, `!=`, `<` and
     `>`.
 
-    **Values are compared byte by byte, and not as numbers**, so `"5" > "19"` is true. The client logs a warning the first time
-    that `<` or `>` gets a number without leading zeros. To check a number, read the key, test the number in Python, and compare
+    **Values are compared byte by byte, and not as numbers**, so `"5" > "19"` is true. The client logs a warning for each line
+    where `<` or `>` gets a number without leading zeros. To check a number, read the key, test the number in Python, and compare
     the key's `mod_revision` in the transaction. Numbers of one fixed length, such as dates, can be compared directly.
     """
 
@@ -200,10 +193,25 @@ class Increment(Struct, frozen=True):
     ttl_seconds: Ttl | None = None
 
 
-class Delete(Struct, frozen=True):
+class _DeleteMeta(StructMeta):
+    """Warns of `Delete(a, b)`, which deletes two keys in other libraries. A `Struct` cannot define `__init__`."""
+
+    if not TYPE_CHECKING:  # Hidden from type checkers, so that they still check the arguments against the fields.
+
+        def __call__(self, *arguments: object, **options: object) -> object:
+            # `pickle` and `copy.deepcopy` pass all fields by position.
+            if 1 < len(arguments) < len(self.__struct_fields__) and arguments[1] is not None:
+                line = usage_warnings.program_line()
+                usage_warnings.warn_once(usage_warnings.POSITIONAL_END, line, place=line)
+            return super().__call__(*arguments, **options)
+
+
+class Delete(Struct, frozen=True, metaclass=_DeleteMeta):
     """Delete the key `start`, or all keys with that prefix (`is_prefix`), or the range [start, end).
 
     An empty `end` means up to the last key. Deleting every key of the store, including locks, needs `all_keys`.
+
+    Pass `end` as a keyword. `Delete(a, b)` also deletes a range, but logs a warning, because it looks like two keys.
     """
 
     start: str | bytes

@@ -2,24 +2,29 @@
 
 import ast
 import asyncio
+import copy
 import gc
+import pickle
 import subprocess
 import sys
+from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import make_dataclass
 from typing import Any
+from unittest.mock import ANY
 
 import pydantic
 import pytest
 
 import hraft
 from hraft.client.drivers import blocks
-from hraft.client.recipes import once
 from tests.support.client_threads import in_thread
 from tests.support.real_node import client, node  # noqa: F401
 
 pytestmark = [pytest.mark.slow, pytest.mark.not_in_production(reason="each row empties the store")]
 
 FILL = 'for part in range(12): client.txn(then=[Put(f"u/{part}/{number}", "") for number in range(100)])\n'
+HELPER = "{indent}with suppress(RuntimeError):\n  try: lock.acquire()\n  finally: lock.release()\n"
 #: In each row, `client` is a BlockingClient, `aio` is an AsyncioClient, and the store has the key `k` with the value `v`.
 RIGHT = [
     'assert client.delete("k") and not client.delete("k")',
@@ -49,6 +54,14 @@ RIGHT = [
     'client.put("u/*", ""); assert not list(client.items("u/*", after="u/*")) + list(client.get_many("u/*", after="u/*"))',
     'client.put("u/*", "")\nwith client.mirror("u/*") as keys: assert keys',
     'client.put("web/a", "")\nwith client.mirror("web") as keys: assert keys["/a"] and "b" not in keys and 1 not in keys',
+    'pair = client.get("k"); assert pair == client.get("k") == ANY and pair != None and not pair != ANY and pair.text == "v"',
+    'assert len({client.get("k"), client.get("k"), client.delete("x"), client.delete("x")}) == 2',
+    'pair = client.get("k"); assert not pair != client.get("k"); client.put("k", "w"); assert pair != client.get("k")',
+    'each = Delete("a", end="z"); assert each == copy.copy(each) == copy.deepcopy(each) == pickle.loads(pickle.dumps(each))',
+    'assert Delete("k", None, True) == Delete("k", is_prefix=True) and isinstance(Delete("k"), Delete)',
+    'done = Future(); done.set_result(1); assert client.lock("L")(lambda: done)() is done',
+    'with (lock := client.lock("L")):\n with suppress(RuntimeError): lock.acquire()\n lock.release(); assert not lock.holder()',
+    'lock = client.lock("L"); lock.acquire()\n' + HELPER.format(indent="") + "assert not lock.holder()",
 ]
 ERRORS = [
     ('client.put("k", 1)', "str()"),
@@ -113,6 +126,21 @@ WARNINGS = [
     ('client.delete_prefix("u/*")', "not a wildcard"),
     ('async with aio.mirror("u/*"): pass', "not a wildcard"),
     ('client.put("web/a", "")\nwith client.mirror("web") as keys: assert not keys.get("a") and "a" not in keys', "'web/'"),
+    ('for _ in range(3): assert not client.get("k") == "v"', "`.text` or `.value`"),
+    ('assert b"v" != client.get("k")', "<row>:1: a KeyValue never equals"),
+    ('with client.mirror("") as keys: assert keys.get("k", "off") not in ("v", "w")', "`.text`"),
+    ('assert not client.delete("k") == 1', "`.deleted_count`"),
+    ('assert client.txn(then=[Delete("k")]).results[0] != 1', "`.deleted_count`"),
+    ('for _ in range(3): client.txn(then=[Delete("a", "z")]); assert not client.get("k")', "`end=`"),
+    ('work = client.lock("L")(lambda: Future())\nfor _ in range(3): assert not work().done()', "unfinished Future"),
+    ('client.once("J", every="1h")(lambda: Future())()', "unfinished Future"),
+    ('@aio.lock("L")\nasync def work(): return asyncio.create_task(asyncio.sleep(0))\nawait (await work())', "unfinished Task"),
+    (
+        'with (lock := client.lock("L")):\n' + HELPER.format(indent=" ") + " assert lock.holder()\nassert not lock.holder()",
+        "`with` block",
+    ),
+    ('client.watch(prefix="jobs/*").close()', "not a wildcard"),
+    ('client.watch(b"jobs/*").close()', "not a wildcard"),
 ]
 FORGOTTEN_AWAITS = ['aio.put("k", "w")', 'if aio.delete("k"): pass', 'aio.lock("L").acquire()', 'aio.elect("E").campaign("me")']
 
@@ -125,7 +153,6 @@ class AllowsExtra(pydantic.BaseModel, extra="allow"):
 def run(node, client):  # noqa: F811
     client.delete_prefix("", all_keys=True)
     client.put("k", "v")
-    once._logged_warnings.cache_clear()
 
     def setting(annotation, text):
         client.put("web/beta", text)
@@ -138,7 +165,8 @@ def run(node, client):  # noqa: F811
         return asyncio.run(read())
 
     names = {name: getattr(hraft, name) for name in ("Compare", "Delete", "Put", "Txn")}
-    names.update(client=client, setting=setting, asyncio=asyncio, Any=Any, sys=sys)
+    names.update(client=client, setting=setting, asyncio=asyncio, Any=Any, sys=sys, url=node.url, hraft=hraft)
+    names.update(copy=copy, pickle=pickle, Future=Future, suppress=suppress, ANY=ANY)
 
     async def run_in_loop(code):
         async with hraft.AsyncioClient(node.url) as names["aio"]:
@@ -205,3 +233,57 @@ def test_a_script_that_does_not_import_logging_gets_the_warnings(node, client): 
     done = subprocess.run([sys.executable, "-c", SCRIPT, node.url], capture_output=True, text=True, check=True)
     for words, line in zip(("as is_mine", 'every="1w"', "skipped the period"), done.stderr.splitlines(), strict=True):
         assert words in line
+
+
+@pytest.mark.parametrize(
+    ("lines", "count"),
+    [
+        ('for n in range(3):\n assert client.lock(f"a/{n}")\n assert client.lock(f"b/{n}")', 2),
+        ('assert client.get("k") != "v"\nassert client.get("k") != "v"', 2),
+        (FILL + 'client.get_many("u/"), client.get_many("u"), client.get_many("u/")', 2),
+        ('for n in range(120): client.count(f"{n}/*")\nassert client.lock("L")', 101),
+    ],
+)
+@in_thread
+def test_each_place_gets_its_own_warning_up_to_a_bound_for_each_text(run, caplog, lines, count):
+    run(lines)
+    assert count == len(caplog.messages)
+
+
+CLOSED_LOOP = """
+import asyncio, dataclasses, os, sys, hraft
+
+client, loop = hraft.AsyncioClient(sys.argv[1]), asyncio.new_event_loop()
+plain, typed = client.mirror("a/"), client.mirror("b/", model=dataclasses.make_dataclass("Settings", []))
+for mirror in (plain, typed):
+    {}
+loop.close()
+for _ in range(2):
+    asyncio.run(client.get("k"))
+    plain.get("k"), typed.value
+os._exit(0)
+"""
+
+
+@pytest.mark.parametrize(
+    ("start", "count"),
+    [
+        ("loop.run_until_complete(mirror.__aenter__())", 2),
+        ("loop.run_until_complete(mirror.__aenter__()); mirror.close()", 0),
+        ("asyncio.run(mirror.__aenter__())", 0),
+    ],
+)
+def test_a_mirror_warns_once_if_its_event_loop_was_closed_under_it(node, start, count):  # noqa: F811
+    done = subprocess.run([sys.executable, "-c", CLOSED_LOOP.format(start), node.url], capture_output=True, text=True, check=True)
+    assert count == done.stderr.count("its event loop was closed")
+
+
+@pytest.mark.parametrize(("offset_bytes", "has_warning"), [(0, False), (6, True)])
+def test_put_warns_if_it_takes_the_rest_of_a_loops_file(node, client, tmp_path, offset_bytes, has_warning):  # noqa: F811
+    (tmp_path / "settings.txt").write_bytes(b"empty\nsize 5\n")
+    with open(tmp_path / "settings.txt", "rb", buffering=0) as file:
+        file.seek(offset_bytes)
+        command = [sys.executable, "-m", "hraft", "-e", node.url, "put", "empty"]
+        done = subprocess.run(command, stdin=file, capture_output=True, text=True, check=True)
+    assert has_warning == ("VALUE is missing" in done.stderr)
+    assert b"empty\nsize 5\n"[offset_bytes:] == client.get("empty").value

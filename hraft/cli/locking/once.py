@@ -17,7 +17,7 @@ from hraft.client.checkpoints import check_period
 from hraft.client.client import Client
 from hraft.client.errors import LockLost
 from hraft.client.recipes.contender import this_program
-from hraft.client.recipes.once import Job, present_period
+from hraft.client.recipes.once import Job, check_week, present_period
 
 
 @click.command(cls=LockingCommand)
@@ -62,7 +62,7 @@ def once(
 
     With --every, the period is the start of the current interval according to this machine's clock, such as
     `2027-03-01T00:00:00Z`. Days begin at midnight UTC, and weeks on Monday. For months, pass `--period "$(date -u +%Y-%m)"`.
-    For numbered weeks, use the format `%G-%V`, because `%Y-%V` can name the last week of a year in January.
+    For numbered weeks, use the format `%G-%V`. In January, `%Y-%V` can name the last week of the new year, which is refused.
 
     Marking a period as done can fail, for example if the store is full. `hraft once` then reports that the job has run, keeps the
     lock, and retries. If it loses the lock before it succeeds, it exits with code 6, and another machine may run the job again.
@@ -80,6 +80,7 @@ def once(
         raise click.UsageError("pass either --every, such as --every 1d, or --period")
     try:
         wanted = check_period(period or "") if every is None else present_period(every)
+        check_week(wanted)
     except ValueError as error:
         raise click.UsageError(str(error)) from error
     runner = CommandRunner(command, session.warn, max_time_seconds)

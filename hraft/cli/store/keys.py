@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import math
+import os
+import stat
 import sys
 from typing import IO, Any
 
@@ -127,9 +129,12 @@ def put(
         raise click.UsageError("use either --if-absent or --if-revision, not both")
     if lease is not None and ttl is not None:
         raise click.UsageError("use either --lease or --ttl, not both")
+    is_rest_of_file = value is None and _is_stdin_partly_read()
     data = read_input(sys.stdin.buffer) if value is None else bytes_of(value)
     if value is None and not data:
         session.warn('stdin is empty, so the value is empty; if you want that, pass "" as VALUE')
+    elif is_rest_of_file:
+        session.warn(f'VALUE is missing, so {key!r} gets the rest of the file on stdin; in a loop, use quotes, as in "$value"')
 
     async def body(client: Client) -> Any:
         result = await client.put(bytes_of(key), data, lease=lease, ttl_seconds=ttl, if_revision=if_revision, if_absent=if_absent)
@@ -144,6 +149,14 @@ def put(
         printing.document({**field("key", result.key), "revision": result.revision, "version": result.version})
     elif printing.is_terminal:
         printing.line(f"revision {result.revision}")
+
+
+def _is_stdin_partly_read() -> bool:
+    """Return whether stdin is a file whose beginning has been read, as in the shell loop `while read ...; done < FILE`."""
+    try:
+        return stat.S_ISREG(os.fstat(sys.stdin.fileno()).st_mode) and sys.stdin.buffer.tell() > 0
+    except OSError:
+        return False
 
 
 @click.command()

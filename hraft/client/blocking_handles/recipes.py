@@ -67,7 +67,7 @@ class BlockingLock(Wrapper[Lock], LockHandle):
         @wraps(function)
         def run_locked(*arguments: P.args, **options: P.kwargs) -> T:
             with BlockingLock(create):
-                return check_result(function(*arguments, **options))
+                return check_result(function(*arguments, **options), function)
 
         return run_locked
 
@@ -111,7 +111,7 @@ class BlockingJobRun(Wrapper[JobRun], JobHandle):
         @wraps(function)
         def run_once(*arguments: P.args, **options: P.kwargs) -> T | None:
             with BlockingJobRun(create) as is_mine:
-                return check_result(function(*arguments, **options)) if is_mine else None
+                return check_result(function(*arguments, **options), function) if is_mine else None
 
         return run_once
 

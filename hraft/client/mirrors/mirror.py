@@ -6,6 +6,7 @@ from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, Va
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 
+from hraft.client import usage_warnings
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.synchronizer import OnChange, Synchronizer
 from hraft.client.mirrors.typed_synchronizer import TypedSynchronizer
@@ -47,7 +48,12 @@ class SynchronizerSlot(Generic[F]):
 
     def begun(self) -> F:
         """Return the synchronizer to read the content from. A subclass may first wait for the content to load."""
-        return self.synchronizer
+        synchronizer = self.synchronizer
+        loop = synchronizer.event_loop
+        if loop is not None and loop.is_closed() and synchronizer.scope.reason is None:
+            prefix = synchronizer.display_prefix
+            synchronizer.scope.log.warn_once(usage_warnings.CLOSED_LOOP, prefix, place=prefix)
+        return synchronizer
 
     def keep_alive(self) -> None:
         """Make the client hold a reference to this slot, if the mirror has an `on_change` callback or a cache file.
@@ -97,8 +103,8 @@ class KeysHandle(MirrorHandle[Synchronizer], Mapping[str, KeyValue]):
         except KeyError:
             if isinstance(name, str) and f"/{name}" in synchronizer.content:
                 prefix = synchronizer.display_prefix
-                text = "the mirror of %r has no name %r, but it has %r: pass the prefix %r"
-                synchronizer.scope.log.warn_once(text, prefix, name, f"/{name}", f"{prefix}/")
+                values = prefix, name, f"/{name}", f"{prefix}/"
+                synchronizer.scope.log.warn_once(usage_warnings.MISSING_SLASH, *values, place=prefix)
             raise
 
     def __iter__(self) -> Iterator[str]:

@@ -11,6 +11,7 @@ those keys until the first read from a node replaces them.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -30,7 +31,7 @@ from hraft.client.errors import BadResponse, ClientError, Closed, Compacted, Ref
 from hraft.client.mirrors import open_mirrors
 from hraft.client.mirrors.cache import Cache, Pairs, Position, State, name_of
 from hraft.client.mirrors.change_queue import ChangeQueue
-from hraft.client.results import Change, Event, Page
+from hraft.client.results import Change, Event, Page, fields_equal
 from hraft.client.routing.scope import CLIENT_REFUSED_SECONDS, RELEASED, Scope
 from hraft.client.transactions import to_bytes
 from hraft.client.watch_stream import WatchStream
@@ -39,6 +40,8 @@ from hraft.client.wire.messages import Request, error_from
 from hraft.cluster_identity import has_same_ids
 
 if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
     from typing_extensions import Self
 
 #: The pause before a mirror retries after an unexpected error, or after the cluster has refused its request. Only an operator can
@@ -124,6 +127,9 @@ class Synchronizer:
         #: One token for each background task that has begun to run `_keep_following`. Only the first task follows the changes.
         #: The others exit at once. The list is cleared before a restart.
         self.task_tokens: list[object] = []
+        #: The asyncio event loop of the background task. Unlike `asyncio.run`, `loop.close()` stops that task without cancelling
+        #: it, so that no new task is started.
+        self.event_loop: AbstractEventLoop | None = None
         #: Whether a background task has been cancelled. The store may have been replaced before the next task began.
         self._was_cancelled = False
         #: Set when the first attempt to load the keys has ended: they came from a node or the cache file, the cluster refused the
@@ -143,6 +149,8 @@ class Synchronizer:
         self.cache_tried = self._driver.latch()
         #: The state that was read from the cache file. It is kept only while `_begin_with_cache` runs.
         self._cached: State | None = None
+        #: The cluster from which the cache file was written, and the number of keys in the file.
+        self._cache_origin: tuple[str | None, int] = None, 0
         self._is_cache_missing = self.has_inherited = False
         #: Whether the keys were inherited from a parent process that did not follow changes. The cache file may then be newer
         #: than those keys.
@@ -306,6 +314,8 @@ class Synchronizer:
             found = await self.cache.read()
             self._is_cache_missing = found is None
             self._cached, problem = (found, None) if isinstance(found, State) else (None, found)
+            if isinstance(found, State):
+                self._cache_origin = found.position.cluster, len(found.pairs)
             try:
                 if found is not None:
                     if has_waited:
@@ -464,6 +474,9 @@ class Synchronizer:
         self.task_tokens.append(own := object())
         if self.task_tokens[0] is not own:
             return
+        if not self._driver.is_blocking and "asyncio" in sys.modules:
+            with suppress(RuntimeError):  # Twisted runs without an event loop of asyncio.
+                self.event_loop = sys.modules["asyncio"].get_running_loop()
         try:
             await self._follow_despite_errors()
         except GeneratorExit:
@@ -471,6 +484,7 @@ class Synchronizer:
         except BaseException:
             if self.scope.reason is None:
                 self._was_cancelled = True
+                self.event_loop = None
                 self.task_tokens.clear()
                 self.start(_RESTART_SECONDS)
             raise
@@ -553,7 +567,10 @@ class Synchronizer:
             if watch is self._watch:
                 self._revision = max(self._revision, watch.revision or 0)
             pairs, revision = self.pairs, self._revision
-        if revision and (await self._read(float("inf"), revision, self.scope.child(is_background=True))).pairs != pairs:
+        if not revision:
+            return
+        stored = await self._read(inf, revision, self.scope.child(is_background=True))
+        if difference(pairs or {}, stored.pairs, revision):
             raise Compacted(f"the store has other keys than it had at revision {revision}", "compacted")
 
     # --- changing the copy -----------------------------------------------------------------------
@@ -591,9 +608,13 @@ class Synchronizer:
             abandoned.close()
         if self.has_read and not had_read and not reading.pairs:
             self.scope.log.prefix_is_empty(self._prefix)
+        cached_cluster, cached_count = self._cache_origin
         if is_other_cluster:
             text = "the mirror of %r has connected to a different cluster, and replaces its content with that cluster's %d keys"
             self.scope.log.write("warning", text, self.display_prefix, len(reading.pairs))
+        elif is_first and not has_same_ids(cached_cluster, reading.cluster):
+            text = "the mirror of %r has a cache from a different cluster, and replaces its %d keys with this cluster's %d keys"
+            self.scope.log.write("warning", text, self.display_prefix, cached_count, len(reading.pairs))
         elif position.revision < earlier.revision:
             text = (
                 "the mirror of %r has gone back from revision %d of cluster %s to revision %d of cluster %s, "
@@ -645,7 +666,11 @@ async def _end_when_written(scope: Scope, cache: Cache) -> None:
 
 def difference(old: Pairs, new: Pairs, revision: int) -> list[Event]:
     """Return the events that turn the keys `old` into the keys `new`. `revision` is the revision of `new`."""
-    puts = [Event("put", pair.key, pair.mod_revision, pair, old.get(name)) for name, pair in new.items() if pair != old.get(name)]
+    puts = [
+        Event("put", pair.key, pair.mod_revision, pair, old.get(name))
+        for name, pair in new.items()
+        if name not in old or not fields_equal(pair, old[name])
+    ]
     return puts + [Event("delete", pair.key, revision, None, pair) for name, pair in old.items() if name not in new]
 
 

@@ -12,9 +12,10 @@ from weakref import ref
 
 from msgspec import Struct
 
+from hraft.client import usage_warnings
 from hraft.client.calls import ScopedCalls
 from hraft.client.errors import ClientError, LeaseLost, LeaseNotFound, LockLost, LockTimeout
-from hraft.client.recipes.claims import own_locks
+from hraft.client.recipes.claims import TaskIdentity, own_locks
 from hraft.client.recipes.lease_keeper import LeaseKeeper, grant_lease
 from hraft.client.recipes.lock_queue import QueueEntry, first_holder, in_order
 from hraft.client.results import GetDone, TxnDone, TxnResult
@@ -24,6 +25,8 @@ from hraft.lock_keys import LockHolder, read_holder, write_holder
 
 #: After waiting this long for a lock, the client logs who holds the lock.
 _MOMENT_SECONDS = 1.0
+#: After waiting this long for a lock that its creator holds, a task logs a warning.
+_LONG_WAIT_SECONDS = 10.0
 #: A client that had to wait for a lock writes the time of the acquisition into its lock key after this delay. The delay saves
 #: that write for locks that are held only briefly.
 _BRIEF_SECONDS = 0.1
@@ -119,6 +122,8 @@ class Acquisition:
             if scope.driver.seconds() >= scope.timeout_at:
                 raise LockTimeout
             scope.driver.start(partial(self._log_holder, waiting, own_locks(scope).leases(terms.prefix)))
+            if inherited := [each for locks in TaskIdentity.present().ancestor_locks for each in locks.leases(terms.prefix)]:
+                scope.driver.start(partial(self._warn_of_ancestor, waiting, inherited))
             if scope.timeout_at < inf:
                 # Another client is ahead, so a timeout must raise LockTimeout, even during an outage. Therefore the calls get no
                 # timeout of their own, and `_time_out` ends the wait.
@@ -206,17 +211,22 @@ class Acquisition:
         holder = await self._holder(waiting) if waiting.reason is None else None
         if holder is None or waiting.reason is not None:
             return
-        own_count = sum((lease := reference()) is not None and lease.is_held for reference in own_leases)
         # The caller's own leases may belong to a lock with the same name in another cluster. So also check that the holder has
         # our process id.
-        if own_count >= self._terms.limit and holder.process_id == self.process_id:
-            text = (
-                "waiting for the lock %s, which this %s has already acquired: locks are not reentrant, so release "
-                "the earlier acquisition first, and do not nest blocks or decorated functions that use the same lock"
-            )
-            self.scope.log.write("warning", text, self._terms.name, "thread" if self.scope.driver.is_blocking else "task")
+        if self._fill_the_lock(own_leases) and holder.process_id == self.process_id:
+            caller = "thread" if self.scope.driver.is_blocking else "task"
+            self.scope.log.warn_once(usage_warnings.OWN_LOCK, self._terms.name, caller, place=self._terms.name)
         else:
             self._terms.tell(f"waiting for the lock {self._terms.name}, which is held by {holder}")
+
+    async def _warn_of_ancestor(self, waiting: Scope, ancestor_leases: list[ref[LeaseKeeper]]) -> None:
+        await waiting.pause(_LONG_WAIT_SECONDS)
+        if waiting.reason is None and self._fill_the_lock(ancestor_leases):
+            self.scope.log.warn_once(usage_warnings.CREATORS_LOCK, self._terms.name, place=self._terms.name)
+
+    def _fill_the_lock(self, leases: list[ref[LeaseKeeper]]) -> bool:
+        """Return whether so many of these leases are still held that the lock has no room for another holder."""
+        return sum((lease := reference()) is not None and lease.is_held for reference in leases) >= self._terms.limit
 
     async def _holder(self, scope: Scope) -> LockHolder | None:
         """Return the holder of the lock, or None if it cannot be determined quickly.

@@ -12,6 +12,9 @@ from weakref import ref
 from hraft.client.recipes.lease_keeper import LeaseKeeper
 from hraft.client.routing.scope import Scope
 
+#: A task remembers the locks of this many ancestors. Without a limit, tasks that start their own successors would leak memory.
+_ANCESTORS_COUNT = 8
+
 
 class AcquiredLocks:
     """The locks that one thread or task has acquired, to warn if that thread or task waits for itself."""
@@ -54,7 +57,7 @@ class TaskIdentity:
 
     _token: Token[TaskIdentity]
 
-    def __init__(self, creator: object) -> None:
+    def __init__(self, creator: object, ancestor_locks: tuple[AcquiredLocks, ...] = ()) -> None:
         self.name = object()
         #: The `name` of the `TaskIdentity` that started this task. For example, `asyncio.wait_for` starts a task for its caller.
         self.creator = creator
@@ -62,6 +65,8 @@ class TaskIdentity:
         #: scope of the acquisition or `with` block that was using the object.
         self.refused_for: Scope | None = None
         self.locks = AcquiredLocks()
+        #: The locks of the task that started this task, of that task's creator, and so on.
+        self.ancestor_locks = ancestor_locks[:_ANCESTORS_COUNT]
 
     def works_for(self, other: TaskIdentity | None) -> bool:
         return other is not None and other.name in (self.name, self.creator)
@@ -83,7 +88,7 @@ class TaskIdentity:
             # signal handler, and must propagate.
             if error.__traceback__ and error.__traceback__.tb_next:
                 raise
-            user = TaskIdentity(user.name)
+            user = TaskIdentity(user.name, (user.locks, *user.ancestor_locks))
         user._token = _user.set(user)
         return user
 

@@ -17,6 +17,7 @@ from math import inf
 from typing import TypeVar, cast
 
 from hraft import limits
+from hraft.client import usage_warnings
 from hraft.client.calls import Calls, ScopedCalls, calls_of
 from hraft.client.errors import LockLost
 from hraft.client.recipes.acquisition import Acquisition, AcquisitionOptions
@@ -151,11 +152,8 @@ class Contender:
     def warn_if_unused(self) -> None:
         """Log a warning for a boolean test such as `if client.lock(name):`, unless this object has tried to acquire the lock."""
         if not self._was_used:
-            text = (
-                "the lock or election object for %s is always true, and has acquired nothing: use `with` or `acquire` for a "
-                "lock, and `campaign` for an election; to test whether the object exists, write `is not None`"
-            )
-            self.calls.scope.log.warn_once(text, self.display_name)
+            line = usage_warnings.program_line()
+            self.calls.scope.log.warn_once(usage_warnings.ALWAYS_TRUE, line, self.display_name, place=line)
 
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Call `callback` if the current acquisition is lost. If there is none, call it whenever a future one is lost."""
@@ -240,9 +238,10 @@ class Contender:
         object may have passed to yet another task since the rejection, so the exception that is being handled is checked, too.
         """
         scope, holder = self._claimed
-        if scope is None or holder is user:
+        # Without a `with` block, the holder's own `finally: release()` sees the same exception, and must release the lock.
+        if scope is None or (holder is user and self._blocks.first[0] is None):
             return False
-        if user.refused_for is scope:
+        if holder is not user and user.refused_for is scope:
             user.refused_for = None
             return True
         return getattr(sys.exc_info()[1], "refusing_lock_id", None) == id(self)
@@ -256,9 +255,9 @@ class Contender:
         return error
 
     async def release(self) -> None:
-        """Release the lock, unless the caller's own `acquire` was rejected because another task or thread uses this object."""
+        """Release the lock, unless the caller's own `acquire` was rejected because this object was already in use."""
         if self._has_refused(TaskIdentity.present()):
-            text = "the lock %s was not released, because another task or thread is using the same lock object"
+            text = "the lock %s was not released, because a `with` block or another task or thread is using the same lock object"
             self.calls.scope.log.write("warning", text, self.display_name)
         elif not self._was_used and own_locks(self.calls.scope).is_held(self.prefix):
             text = "the lock %s was not released, because another object has acquired it: keep that object, and release it"

@@ -7,10 +7,13 @@ elsewhere, and therefore without the lock.
 from __future__ import annotations
 
 import inspect
+import sys
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from types import AsyncGeneratorType, FunctionType, GeneratorType, MethodType
 from typing import Any, TypeVar
+
+from hraft.client import usage_warnings
 
 T = TypeVar("T")
 
@@ -30,10 +33,7 @@ def check_function(function: object, *, is_async: bool) -> None:
 
     A bound method or a `functools.partial` counts as the function that it calls.
     """
-    inner: Any = function
-    # `isinstance` is avoided, because it makes a lazy proxy, such as a Celery task, create the object that it stands for.
-    while type(inner) in (MethodType, partial):
-        inner = inner.func if type(inner) is partial else inner.__func__
+    inner = _called_function(function)
     if type(inner) is not FunctionType:
         problem = f"an object of the type {type(inner).__name__} is not a function"
     elif inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner) or inner.__code__ in _CONTEXT_MANAGER_CODES:
@@ -47,7 +47,7 @@ def check_function(function: object, *, is_async: bool) -> None:
     raise TypeError(f"{problem}; if there are several decorators, {_ORDER}")
 
 
-def check_result(result: T) -> T:
+def check_result(result: T, function: object) -> T:
     """Return the result of a plain function. Raises TypeError if the result is work that has yet to run."""
     if inspect.isawaitable(result) or isinstance(result, (GeneratorType, AsyncGeneratorType, *_CONTEXT_MANAGER_TYPES)):
         if inspect.iscoroutine(result):
@@ -55,12 +55,39 @@ def check_result(result: T) -> T:
         problem = f"the decorated function returned an object of the type {type(result).__name__}"
         way_out = f"finish the work before the function returns; if there are several decorators, {_ORDER}"
         raise TypeError(f"{problem}, whose work would run without the lock: {way_out}")
+    _warn_if_unfinished(result, function)
     return result
 
 
-def check_awaited_result(result: T) -> T:
+def check_awaited_result(result: T, function: object) -> T:
     """Return the result of an `async def` function. Raises TypeError for a coroutine, which the function forgot to await.
 
     Other awaitable results, such as connection pools, are ordinary values.
     """
-    return check_result(result) if inspect.iscoroutine(result) else result
+    _warn_if_unfinished(result, function)
+    return check_result(result, function) if inspect.iscoroutine(result) else result
+
+
+def _called_function(function: Any) -> Any:
+    # `isinstance` is avoided, because it makes a lazy proxy, such as a Celery task, create the object that it stands for.
+    while type(function) in (MethodType, partial):
+        function = function.func if type(function) is partial else function.__func__
+    return function
+
+
+def _warn_if_unfinished(result: Any, function: object) -> None:
+    """Log a warning if the result is work that is still running. That is no error: the lock may only protect its start."""
+    if _is_instance(result, "concurrent.futures", "Future") or _is_instance(result, "asyncio", "Future"):
+        is_unfinished = not result.done()
+    else:
+        # A Deferred that has fired is paused while it waits for another Deferred.
+        is_unfinished = _is_instance(result, "twisted.internet.defer", "Deferred") and (not result.called or result.paused)
+    if is_unfinished:
+        inner = _called_function(function)
+        name = f"{inner.__module__}.{inner.__qualname__}"
+        usage_warnings.warn_once(usage_warnings.UNFINISHED_WORK, name, type(result).__name__, place=name)
+
+
+def _is_instance(result: object, module: str, name: str) -> bool:
+    """Return whether `result` is an instance of a module's class, without importing the module."""
+    return isinstance(result, getattr(sys.modules.get(module), name, ()))

@@ -78,7 +78,10 @@ class LeaseKeeper:
 
     @property
     def _display_name(self) -> str:
-        return f"the lease {self.id}" if self.key is None else f"the lock with the key {self.key!r}"
+        if self.key is None:
+            return f"the lease {self.id}"
+        name, _, _ = self.key.decode("utf-8", "backslashreplace").rpartition("/")
+        return f"the lock {name!r}"
 
     @property
     def is_own_process(self) -> bool:

@@ -91,7 +91,7 @@ class Lock(LockHandle):
         @wraps(function)
         async def run_locked(*arguments: P.args, **options: P.kwargs) -> T:
             async with Lock(self._create()):
-                return check_awaited_result(await function(*arguments, **options))
+                return check_awaited_result(await function(*arguments, **options), function)
 
         return run_locked
 
@@ -119,7 +119,8 @@ class Lock(LockHandle):
 
         Any thread or task can release the lock, with one exception, which protects the holder from a `release` in another
         caller's `finally` block. If the caller's own `acquire` has just failed because another thread or task uses this object,
-        `release` logs a warning and does not release the lock.
+        `release` logs a warning and does not release the lock. The same holds inside a `with` block of this object, while the
+        error of a second `acquire` is being handled.
         """
         await self._contender.release()
 

@@ -14,12 +14,13 @@ import os
 import re
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from datetime import datetime, timezone
-from functools import lru_cache, partial, wraps
+from datetime import datetime, timedelta, timezone
+from functools import partial, wraps
 from itertools import count
 from types import TracebackType
 from typing import Any, NoReturn, ParamSpec, TypeVar
 
+from hraft.client import usage_warnings
 from hraft.client.calls import Calls, calls_of
 from hraft.client.checkpoints import NUMBER, PERIOD_CHARACTERS_COUNT, check_period, numbers_of
 from hraft.client.drivers.blocks import is_result_discarded
@@ -44,10 +45,20 @@ _MONDAY_SECONDS = 4 * 86_400
 _INTERVAL = re.compile(r"\s*([0-9]+)\s*(?=([smhdw]))(?:[smhdw]|(?:sec|second|min|minute|hr|hour|day|week)s?)\s*", re.IGNORECASE)
 
 
-@lru_cache(maxsize=1000)
-def _logged_warnings(process_id: int, job_key: bytes) -> set[str]:
-    """Return the set in which a process records the kinds of warnings that it has logged about a job."""
-    return set()
+def check_week(period: str, now: Callable[[], float] = time.time) -> None:
+    """Raise ValueError if `period` joins the new calendar year with the last ISO week of the old year, as `%Y-%V` can.
+
+    Such a period would count as later than all weeks of the new year.
+    """
+    today = datetime.fromtimestamp(now(), timezone.utc)
+    for days_count in (-1, 0, 1):  # The period may come from another time zone.
+        day = today + timedelta(days=days_count)
+        year, week, _ = day.isocalendar()
+        if year < day.year and re.fullmatch(rf"\D*{day.year}\D*{week}\D*", period):
+            raise ValueError(
+                f"the period {period!r} would block the job for a year, because the current week {week} belongs to {year}: "
+                "use the year of the ISO week, as in the format %G-%V, and not %Y"
+            )
 
 
 def present_period(every: str, now: Callable[[], float] = time.time) -> str:
@@ -91,6 +102,7 @@ class Job:
         elif every is not None or not isinstance(period, str):
             raise TypeError('pass either a period, such as "2027-03", or an interval, such as every="1h", as a string')
         self._period, self._every, self._describe = check_period(period), every, describe
+        check_week(period, calls_of(client).scope.driver.wall_seconds)
         self.contender = Contender(
             client, self._key, ttl_seconds, description=period, timeout_seconds=timeout_seconds, describe=describe
         )
@@ -118,27 +130,16 @@ class Job:
         self._is_decorator = True
 
     def warn_of_discarded_result(self) -> None:
-        self._warn_once(
-            "discarded",
-            f"the block of the job {self._display_name} runs on every machine, because the result of `once` is discarded: "
-            "write `with client.once(...) as is_mine:`, and then `if is_mine:`; if you do not need the result, write `as _`",
-        )
+        self._warn_once(usage_warnings.DISCARDED_RESULT)
 
     def _warn_of_interval(self) -> None:
         if (match := _INTERVAL.fullmatch(self._period)) is not None:
             interval = "".join(match.groups()).lower()
-            self._warn_once(
-                "interval",
-                f"the job {self._display_name} runs once and never again, because {self._period!r} is the name of a fixed "
-                f'period; to repeat the job, pass every="{interval}" (`hraft once`: --every {interval}) instead, and delete '
-                f"the key {self.contender.display_name}",
-            )
+            self._warn_once(usage_warnings.INTERVAL_AS_PERIOD, self._period, interval, interval, self.contender.display_name)
 
-    def _warn_once(self, kind: str, message: str) -> None:
-        logged = _logged_warnings(os.getpid(), self._key)
-        if kind not in logged:
-            logged.add(kind)
-            self.tell(message)
+    def _warn_once(self, text: str, *values: str) -> None:
+        if usage_warnings.process_limit.allows(text, (os.getpid(), self._key)):
+            self.tell(text % (self._display_name, *values))
 
     async def enter(self, block: Scope) -> bool:
         """Begin a `with` block, and return whether this client must run the job.
@@ -292,7 +293,7 @@ class JobRun(JobHandle):
         @wraps(function)
         async def run_once(*arguments: P.args, **options: P.kwargs) -> T | None:
             async with JobRun(self._create()) as is_mine:
-                return check_awaited_result(await function(*arguments, **options)) if is_mine else None
+                return check_awaited_result(await function(*arguments, **options), function) if is_mine else None
 
         return run_once
 

@@ -2,14 +2,15 @@
 
 Outages, leader changes, reconnected watches, delayed renewals and moves to another cluster are each logged at most once a minute.
 For moves after a restore or a recovery, that limit applies to each new cluster separately.
-Some warnings about mistakes in the program are logged once for each client. Other messages are not rate-limited.
+The texts of `hraft.client.usage_warnings` are logged once for each place. Other messages are not rate-limited.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 
+from hraft.client import usage_warnings
 from hraft.client.drivers.forks import delaying_forks
 from hraft.cluster_identity import has_same_ids
 
@@ -24,7 +25,7 @@ class EventLog:
         #: Whether logging is on. hraft's nodes and most of its commands turn it off, because they print their own messages.
         self.is_enabled = True
         self._logged_at: dict[str, float] = {}
-        self._warned_texts: set[str] = set()
+        self._warning_limit = usage_warnings.WarningLimit()
         #: The last error of each node that has failed since a request was last served.
         self._failures: dict[str, str] = {}
         self._failing_since: float | None = None
@@ -45,17 +46,15 @@ class EventLog:
                 return
             getattr(logging.getLogger("hraft"), level)(text, *values)
 
-    def warn_once(self, text: str, *values: object) -> None:
-        """Log a warning, unless the same `text` was logged before, with any values."""
-        if text not in self._warned_texts:
-            self._warned_texts.add(text)
+    def warn_once(self, text: str, *values: object, place: Hashable) -> None:
+        """Log a text of `usage_warnings`, unless this client has logged that text for this place."""
+        if self._warning_limit.allows(text, place):
             self.write("warning", text, *values)
 
     def prefix_is_empty(self, prefix: bytes) -> None:
         """Record that no key has this prefix, and log a warning if the prefix ends like a wildcard pattern."""
         if prefix.endswith(b"*"):
-            text = "no key begins with %r: * is not a wildcard, so pass the prefix without it"
-            self.warn_once(text, prefix.decode("utf-8", "backslashreplace"))
+            self.warn_once(usage_warnings.WILDCARD, prefix.decode("utf-8", "backslashreplace"), place=prefix)
 
     def renewal_delayed(self, name: str, seconds: float) -> None:
         """Log that this process could not run the renewal of a lease or lock until `seconds` after it was due."""

@@ -126,7 +126,7 @@ async def operations(program: Program, random: Random) -> None:
         expect((_contents([replaced.previous]), nested.succeeded, counted.record.value), ([(a, b"3")], False, b"7"))
         expect((_contents(names.pairs), names.count, _contents(middle.pairs)), ([(a, b""), (b, b"")], 4, [(b, b"5"), (c, b"6")]))
     expect(_contents([(await client.delete(a, if_revision=done.revision, want_previous=True)).previous]), [(a, b"4")])
-    done = await client.txn(then=[Delete(c, d, wants_previous=True), Delete(d, is_prefix=True)])
+    done = await client.txn(then=[Delete(c, end=d, wants_previous=True), Delete(d, is_prefix=True)])
     expect([(each.deleted_count, _contents(each.previous)) for each in done.results], [(1, [(c, b"6")]), (1, [])])
     expect((await client.renew(lease.id, within_seconds=8)).ttl_seconds, 600)
     expect((await client.revoke(lease.id, within_seconds=8)).deleted_count, 1)

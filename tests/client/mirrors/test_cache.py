@@ -428,3 +428,23 @@ class FormatTests(CacheTestCase):
         for place, byte in enumerate(content):
             for damaged in (content[:place], content[:place] + bytes([byte ^ 1]) + content[place + 1 :]):
                 self.assertRaises(cache_format.UnusableCache, cache_format.split, damaged, b"web/")
+
+
+class OtherClusterTests(CacheTestCase):
+    def test_a_starting_mirror_warns_once_that_it_replaces_the_cache_of_another_cluster(self):
+        self.begun().close()
+        self.name_cluster("b" * 32)
+        self.cluster.apply(Delete(b"web/size"))
+        with self.assertLogs("hraft", "WARNING") as caught:
+            for _ in range(2):
+                mirror = self.begun()
+                self.done(mirror.sync(), 5)
+                mirror.close()
+        [warning] = caught.output
+        self.assertIn("its 1 keys with this cluster's 0 keys", warning)
+
+    def test_a_restored_cluster_is_not_another_cluster(self):
+        self.begun().close()
+        self.name_cluster("a" * 16 + "b" * 16)
+        with self.assertNoLogs("hraft", "WARNING"):
+            self.begun()

@@ -10,10 +10,10 @@ from functools import partial, wraps
 from io import StringIO
 
 import pytest
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from hraft import BlockingClient, LockTimeout, TwistedClient
-from hraft.client.recipes.decorators import check_result
+from hraft.client.recipes.decorators import check_awaited_result, check_result
 from tests.client.client_cases import ClientTestCase
 
 
@@ -198,9 +198,9 @@ def test_a_wrapper_that_consumes_a_generator_is_accepted():
 def test_a_result_is_rejected_if_its_body_has_yet_to_run():
     for each in (contextmanager(generator), asynccontextmanager(async_generator)):
         with pytest.raises(TypeError, match="would run without the lock"):
-            check_result(each())
+            check_result(each(), plain)
     with StringIO() as file:
-        assert file is check_result(file)
+        assert file is check_result(file, plain)
 
 
 def test_a_fixed_period_cannot_decorate(client):
@@ -226,3 +226,11 @@ def test_a_wrong_interval_fails_at_once(client, options, error, words):
 def test_a_decorator_without_arguments_shows_the_right_form(client):
     with pytest.raises(TypeError, match=r'@client.lock\("name"\)'):
         client.lock(plain)
+
+
+@pytest.mark.parametrize(
+    ("result", "count"), [(Deferred(), 1), (succeed(1).addCallback(lambda _: Deferred()), 1), (succeed(1), 0)]
+)
+def test_only_a_deferred_without_a_result_gets_a_warning(caplog, result, count):
+    assert result is check_awaited_result(result, partial(coroutine, 1))
+    assert count == caplog.text.count("coroutine returned an unfinished Deferred")

@@ -1,5 +1,9 @@
 """The warnings for a task that waits for its own lock, or releases its lock through another object."""
 
+import contextlib
+
+from twisted.internet.defer import gatherResults
+
 from tests.client.client_cases import ClientTestCase
 
 
@@ -62,3 +66,55 @@ class NestingTests(ClientTestCase):
             self.done(release_another_object())
         [warning] = caught.output
         self.assertIn("keep that object", warning)
+
+    def test_children_that_wait_long_for_the_lock_of_an_ancestor_get_one_warning(self):
+        @self.client.lock("other")
+        async def child():
+            await gatherResults([self.begin(self.client.lock("ledger").acquire()) for _ in range(2)])
+
+        @self.client.lock("ledger")
+        async def parent():
+            await self.begin(child())
+
+        with self.assertLogs("hraft", "WARNING") as caught:
+            self.begin(parent())
+            self.cluster.advance(30)
+        [warning] = caught.output
+        self.assertIn("'ledger', which is held by the task that started this task", warning)
+
+    def test_a_child_waits_long_for_its_sibling_without_a_warning(self):
+        async def parent():
+            async with locks[0]:
+                return [self.begin(lock.acquire()) for lock in locks[1:]]
+
+        locks = [self.client.lock("ledger") for _ in range(3)]
+        with self.assertNoLogs("hraft", "WARNING"):
+            _, second = self.done(parent(), 30)
+        self.assertNoResult(second)
+
+    def test_a_task_that_hands_its_lock_on_in_each_turn_gets_only_one_warning(self):
+        async def take_turns():
+            for lock in locks:
+                await lock.acquire()
+
+        locks = [self.client.lock("ledger") for _ in range(3)]
+        with self.assertLogs("hraft", "WARNING") as caught:
+            self.begin(take_turns())
+            for lock in locks:
+                self.cluster.advance(5)
+                self.done(lock.release(), 1)
+        self.assertEqual(1, len(caught.output))
+
+    def test_the_cleanup_of_a_refused_acquire_leaves_the_lock_to_the_enclosing_block(self):
+        async def block():
+            async with lock:
+                with contextlib.suppress(RuntimeError):
+                    try:
+                        await lock.acquire()
+                    finally:
+                        await lock.release()
+                return await lock.holder()
+
+        lock = self.client.lock("ledger")
+        self.assertIsNotNone(self.done(block()))
+        self.assertIsNone(self.done(lock.holder()))

@@ -399,7 +399,7 @@ def test_a_with_statement_that_never_calls_its_exit_releases_the_lock_and_logs_t
         lock = client.lock("interrupted", ttl_seconds=3600)
         assert isinstance(traced(program, interrupt_exit), TimeLimit)
         wait_until(lambda: not lock.holder(), "the lock is released")
-    assert "releasing the lock with the key b'interrupted/" in caplog.text
+    assert "releasing the lock 'interrupted'" in caplog.text
 
 
 def test_an_acquired_lock_needs_no_reference(hraft_node, may_block):
