@@ -447,3 +447,37 @@ def test_a_mirror_finds_the_ignored_key_among_32_undeclared_names():
 
 def test_an_import_finds_the_ignored_key_among_more_undeclared_names():
     assert ["web/stale"] == unknown(collector([]), {f"section{name}": "1" for name in range(33)} | {"stale": "1"})
+
+
+@pytest.mark.parametrize("decorator", [dataclasses.dataclass, pydantic.dataclasses.dataclass])
+def test_a_misspelled_name_in_a_json_value_is_reported_once(decorator):
+    @decorator
+    class Database:
+        port: int = 0
+        read_only: bool = False
+
+    @decorator
+    class Settings:
+        db: Database
+
+    reader = SettingsReader(Settings, "web/")
+    for port in range(3):
+        assert Database(port) == reader.read({"db": b'{"port": %d, "readonly": true}' % port}, ["db"]).db
+    [warning] = reader.warnings
+    assert "'web/db/readonly' (did you mean 'read_only'?)" in warning
+
+
+@pytest.mark.parametrize("port", ["1", '"invalid"'])
+def test_names_in_a_json_value_that_a_validator_or_a_dict_reads_are_not_reported(port):
+    class Database(BaseModel):
+        port: int
+        host: str = ""
+        options: dict[str, int] = {}
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def rename(cls, values):
+            return {**values, "host": values.get("server", "")}
+
+    model = pydantic.create_model("Settings", db=(Database, ...))
+    assert [] == read(model, {"db": f'{{"port": {port}, "server": "a", "options": {{"any": 1}}}}'})[1]

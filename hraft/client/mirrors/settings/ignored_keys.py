@@ -2,7 +2,7 @@
 
 A mirror logs each key that the model does not read, and each key that another key hides, once. If many keys are ignored, they
 share one line that lists the first 100. If more than 32 keys have no field, and a validator reads some of them, the others may
-not be reported (see `Conversion.read_among`). Unknown names inside the JSON of a key are reported only by `SettingsReader.check`.
+not be reported (see `Conversion.read_among`). Unknown names inside the JSON of a key are logged once, too.
 
 A folder of which the model reads nothing is logged once, and not for each key. The folder of feature flags is not logged at all.
 """
@@ -59,6 +59,8 @@ class IgnoredKeys:
         #: The names of all keys at the time when `_read` was last checked.
         self._checked_names: Collection[str] = ()
         self._has_warned_of_prefix = False
+        #: The undeclared names inside JSON values that have been checked, such as `db/readonly`.
+        self._checked_in_json: set[str] = set()
 
     def new_warnings(self, conversion: Conversion, values: Values) -> list[str]:
         """Return warnings about the keys that have not been reported yet.
@@ -87,7 +89,25 @@ class IgnoredKeys:
         self._remarks = all_remarks
         if unread or remarks:
             self._merge_folders(document, unused, unread, remarks)
-        return self._lines(document, remarks, unread)
+        return self._lines(document, remarks, unread) + self._lines_for_json(conversion)
+
+    def _lines_for_json(self, conversion: Conversion) -> list[str]:
+        """Return a warning if JSON values have new names that the model does not read."""
+        if is_reading_unknown(conversion):
+            return []
+        offers = {offer.key: offer for offer in conversion.document.offers_in_json}
+        # Check only new names, because each trial conversion blocks the event loop.
+        new = [offer for offer in conversion.document.offers_in_json if offer.key not in self._checked_in_json]
+        self._checked_in_json = set(offers)
+        read = conversion.read_among(new, is_thorough=True, is_brief=True)
+        unread = sorted({offer.key for offer in new} - {offer.key for offer in read})
+        if not unread:
+            return []
+        explanations = {}
+        for key in unread[:_EXPLAINED_COUNT]:
+            if nearest := most_similar(offers[key].name, offers[key].model):
+                explanations[key] = f"did you mean {nearest!r}?"
+        return [f"ignores {self._listed(unread, explanations)} in a JSON value, because the model has no such field"]
 
     def _merge_folders(self, document: Document, unused: set[str], unread: set[str], remarks: dict[str, str]) -> None:
         """Remove the keys of wholly ignored folders from `unread` and `remarks`. Leave one key of each new folder in `unread`."""
