@@ -125,7 +125,8 @@ class _Side(Generic[_Operand]):
             raise TypeError(f"value must be compared to bytes or str, and not to {operand!r}. Note that {_BYTE_ORDER}")
         value = to_bytes(operand)
         if relation in ("<", ">") and _UNPADDED_NUMBER.fullmatch(value):
-            usage_warnings.warn_once(usage_warnings.BYTE_ORDER, _BYTE_ORDER, place=usage_warnings.program_line())
+            line = usage_warnings.program_line()
+            usage_warnings.warn_once(usage_warnings.BYTE_ORDER, line, _BYTE_ORDER, place=line)
         return Comparison(self._key, self._target, relation, value, self._is_prefix)
 
     def __eq__(self, operand: _Operand) -> Comparison:  # type: ignore[override]

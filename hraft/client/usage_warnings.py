@@ -1,7 +1,7 @@
 """Warnings about probable mistakes in a program, and the limit that keeps them from filling its log.
 
-They are logged, because a Python warning would break a right program that runs with `-W error`. A mirror's warnings about
-stored keys are in `hraft.client.mirrors.settings.ignored_keys`.
+They are logged, because a Python warning would break a right program that runs with `-W error`. Warnings about stored data, such
+as ignored keys or the cache of another cluster, are in `hraft.client.mirrors`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ POSITIONAL_END = (
     "%s: Delete(a, b) deletes all keys from a to before b: if you mean that range, pass `end=`; "
     "otherwise, use one Delete for each key"
 )
-BYTE_ORDER = "%s. This does not matter if all the numbers have the same length"
+BYTE_ORDER = "%s: %s. This does not matter if all the numbers have the same length"
 FIRST_PAGE = (
     "get_many returned only the first %d of %d keys: use `items` to read all keys, "
     "or pass `limit=` if the program follows `next` or needs only the revision"
@@ -49,6 +49,11 @@ OWN_LOCK = (
 CREATORS_LOCK = (
     "waiting for the lock %s, which is held by the task that started this task: if that task waits for this one, "
     "both wait forever, so take the lock in only one of them"
+)
+RELEASE_IGNORED = "the lock %s was not released, because a `with` block or another task or thread is using the same lock object"
+RELEASE_IN_BLOCK = (
+    "the lock %s was released inside its `with` block after a second `acquire` had failed, so the rest of the block runs without "
+    "the lock: call `acquire` before the `try` whose `finally` releases the lock"
 )
 UNFINISHED_WORK = (
     "the decorated function %s returned an unfinished %s: that work continues without the lock, and a job counts as done even "

@@ -60,7 +60,7 @@ RIGHT = [
     'each = Delete("a", end="z"); assert each == copy.copy(each) == copy.deepcopy(each) == pickle.loads(pickle.dumps(each))',
     'assert Delete("k", None, True) == Delete("k", is_prefix=True) and isinstance(Delete("k"), Delete)',
     'done = Future(); done.set_result(1); assert client.lock("L")(lambda: done)() is done',
-    'with (lock := client.lock("L")):\n with suppress(RuntimeError): lock.acquire()\n lock.release(); assert not lock.holder()',
+    'with (lock := client.lock("L")): lock.release(); assert not lock.holder()',
     'lock = client.lock("L"); lock.acquire()\n' + HELPER.format(indent="") + "assert not lock.holder()",
 ]
 ERRORS = [
@@ -136,11 +136,23 @@ WARNINGS = [
     ('client.once("J", every="1h")(lambda: Future())()', "unfinished Future"),
     ('@aio.lock("L")\nasync def work(): return asyncio.create_task(asyncio.sleep(0))\nawait (await work())', "unfinished Task"),
     (
-        'with (lock := client.lock("L")):\n' + HELPER.format(indent=" ") + " assert lock.holder()\nassert not lock.holder()",
+        'with (lock := client.lock("L")):\n'
+        + HELPER.format(indent=" ")
+        + " assert lock.holder(); lock.release(); assert not lock.holder()",
+        "`with` block",
+    ),
+    (
+        'with (lock := client.lock("L")):\n with suppress(KeyError):\n  try: lock.acquire()\n'
+        "  except Exception: raise KeyError from None\n  finally: lock.release()\n assert lock.holder()",
         "`with` block",
     ),
     ('client.watch(prefix="jobs/*").close()', "not a wildcard"),
     ('client.watch(b"jobs/*").close()', "not a wildcard"),
+    (
+        'with (lock := client.lock("L")):\n with suppress(RuntimeError): lock.acquire()\n'
+        " lock.release(); assert not lock.is_held",
+        "runs without the lock",
+    ),
 ]
 FORGOTTEN_AWAITS = ['aio.put("k", "w")', 'if aio.delete("k"): pass', 'aio.lock("L").acquire()', 'aio.elect("E").campaign("me")']
 
@@ -270,6 +282,7 @@ os._exit(0)
     [
         ("loop.run_until_complete(mirror.__aenter__())", 2),
         ("loop.run_until_complete(mirror.__aenter__()); mirror.close()", 0),
+        ("(own := asyncio.new_event_loop()).run_until_complete(mirror.__aenter__()); own.close(); asyncio.run(mirror.sync())", 0),
         ("asyncio.run(mirror.__aenter__())", 0),
     ],
 )

@@ -190,7 +190,7 @@ class Child:
         """Poll until all of the command's processes have exited. Send SIGKILL when the grace period or the lease runs out."""
         assert self._kill_at_seconds is not None
         is_expiring = self._remaining_seconds() <= self._ttl_seconds * _KILL_PART
-        if is_expiring and self.is_overdue:
+        if is_expiring and self.is_overdue:  # The lock has not outlasted the command, so the exit code is that of a lost lock.
             self.is_lost = True
         if is_expiring or self._reactor.seconds() >= self._kill_at_seconds:
             self._kill_all(self.is_lost or is_expiring)
@@ -421,8 +421,8 @@ def lock(
 
     When hraft receives a signal such as SIGTERM, the command gets SIGTERM, and SIGKILL 5 s later. If the cluster does not
     respond, the command gets SIGTERM when a fifth of --ttl is left, and SIGKILL when a tenth is left. If the lock was taken away,
-    for example with --break, or if Ctrl-Z has suspended hraft for more than --ttl, the command is killed at once. Child processes
-    are only stopped on Linux.
+    for example with --break, or if Ctrl-Z has suspended hraft for more than --ttl, the command is killed at once. After `fg`, the
+    command can run for a moment before that. Child processes are only stopped on Linux.
 
     A command counts as killed if a signal ends it, or if it exits with 124 or 137, as `timeout` does. On Linux, hraft then stops
     the command's remaining processes, including daemons, before it releases the lock. After any other exit code, they are left

@@ -387,6 +387,8 @@ class Synchronizer:
 
     async def sync(self, deadline: float) -> None:
         """Wait until the copy contains every write that was acknowledged before this call."""
+        if self.event_loop is not None and self.event_loop.is_closed():
+            self.event_loop = None  # The program updates the mirror by itself, and needs no warning.
         known_revision, is_current = self._revision, False
         if len(self.content) > _FEW_KEYS_COUNT and self.has_read:
             cluster, revision = await self._fetch_position(deadline)
@@ -612,7 +614,7 @@ class Synchronizer:
         if is_other_cluster:
             text = "the mirror of %r has connected to a different cluster, and replaces its content with that cluster's %d keys"
             self.scope.log.write("warning", text, self.display_prefix, len(reading.pairs))
-        elif is_first and not has_same_ids(cached_cluster, reading.cluster):
+        elif is_first and cached_count and not has_same_ids(cached_cluster, reading.cluster):
             text = "the mirror of %r has a cache from a different cluster, and replaces its %d keys with this cluster's %d keys"
             self.scope.log.write("warning", text, self.display_prefix, cached_count, len(reading.pairs))
         elif position.revision < earlier.revision:

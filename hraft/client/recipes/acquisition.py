@@ -213,7 +213,7 @@ class Acquisition:
             return
         # The caller's own leases may belong to a lock with the same name in another cluster. So also check that the holder has
         # our process id.
-        if self._fill_the_lock(own_leases) and holder.process_id == self.process_id:
+        if self._is_filled_by(own_leases) and holder.process_id == self.process_id:
             caller = "thread" if self.scope.driver.is_blocking else "task"
             self.scope.log.warn_once(usage_warnings.OWN_LOCK, self._terms.name, caller, place=self._terms.name)
         else:
@@ -221,10 +221,10 @@ class Acquisition:
 
     async def _warn_of_ancestor(self, waiting: Scope, ancestor_leases: list[ref[LeaseKeeper]]) -> None:
         await waiting.pause(_LONG_WAIT_SECONDS)
-        if waiting.reason is None and self._fill_the_lock(ancestor_leases):
+        if waiting.reason is None and self._is_filled_by(ancestor_leases):
             self.scope.log.warn_once(usage_warnings.CREATORS_LOCK, self._terms.name, place=self._terms.name)
 
-    def _fill_the_lock(self, leases: list[ref[LeaseKeeper]]) -> bool:
+    def _is_filled_by(self, leases: list[ref[LeaseKeeper]]) -> bool:
         """Return whether so many of these leases are still held that the lock has no room for another holder."""
         return sum((lease := reference()) is not None and lease.is_held for reference in leases) >= self._terms.limit
 

@@ -244,7 +244,17 @@ class Contender:
         if holder is not user and user.refused_for is scope:
             user.refused_for = None
             return True
-        return getattr(sys.exc_info()[1], "refusing_lock_id", None) == id(self)
+        # The caller may have replaced the rejection with an exception of its own. A program can make the chain a cycle.
+        error = sys.exc_info()[1]
+        seen_ids: set[int] = set()
+        while error is not None and id(error) not in seen_ids:
+            if getattr(error, "refusing_lock_id", None) == id(self):
+                if holder is user:
+                    user.refused_for = None  # The cleanup is over, so a later release is deliberate.
+                return True
+            seen_ids.add(id(error))
+            error = error.__context__
+        return False
 
     def _in_use(self) -> RuntimeError:
         acquisition, name = self.acquisition, self.display_name
@@ -256,13 +266,16 @@ class Contender:
 
     async def release(self) -> None:
         """Release the lock, unless the caller's own `acquire` was rejected because this object was already in use."""
-        if self._has_refused(TaskIdentity.present()):
-            text = "the lock %s was not released, because a `with` block or another task or thread is using the same lock object"
-            self.calls.scope.log.write("warning", text, self.display_name)
+        user = TaskIdentity.present()
+        if self._has_refused(user):
+            self.calls.scope.log.warn_once(usage_warnings.RELEASE_IGNORED, self.display_name, place=self.name)
         elif not self._was_used and own_locks(self.calls.scope).is_held(self.prefix):
             text = "the lock %s was not released, because another object has acquired it: keep that object, and release it"
             self.calls.scope.log.write("warning", text, self.display_name)
         else:
+            # If the caller has caught the rejection, its `finally: release()` cannot be told from a deliberate release.
+            if user.refused_for is not None and user.refused_for is self._blocks.first[0]:
+                self.calls.scope.log.warn_once(usage_warnings.RELEASE_IN_BLOCK, self.display_name, place=self.name)
             await self.give_back()
 
     async def give_back(self) -> None:

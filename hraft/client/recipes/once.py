@@ -54,7 +54,7 @@ def check_week(period: str, now: Callable[[], float] = time.time) -> None:
     for days_count in (-1, 0, 1):  # The period may come from another time zone.
         day = today + timedelta(days=days_count)
         year, week, _ = day.isocalendar()
-        if year < day.year and re.fullmatch(rf"\D*{day.year}\D*{week}\D*", period):
+        if year < day.year and re.fullmatch(rf"\D*{day.year}\D*{week}(\D.*)?", period):
             raise ValueError(
                 f"the period {period!r} would block the job for a year, because the current week {week} belongs to {year}: "
                 "use the year of the ISO week, as in the format %G-%V, and not %Y"

@@ -481,3 +481,11 @@ def test_names_in_a_json_value_that_a_validator_or_a_dict_reads_are_not_reported
 
     model = pydantic.create_model("Settings", db=(Database, ...))
     assert [] == read(model, {"db": f'{{"port": {port}, "server": "a", "options": {{"any": 1}}}}'})[1]
+
+
+def test_a_name_that_each_new_entry_of_a_json_mapping_has_is_reported_once():
+    model = pydantic.create_model("Settings", hosts=(dict[str, pydantic.create_model("Host", port=(int, 0))], ...))
+    reader = SettingsReader(model, "web/")
+    for number in range(3):
+        reader.read({"hosts": b'{"host%d": {"note": ""}}' % number}, ["hosts"])
+    assert 1 == len(reader.warnings)

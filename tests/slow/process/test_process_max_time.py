@@ -15,13 +15,14 @@ from tests.support.requirements import needs_linux, needs_program
 pytestmark = [needs_linux, needs_program("flock", "util-linux")]
 
 LOCK, ONCE = ("lock", "job"), ("once", "job", "--period", "release-1")
-#: Runs hraft with a clock for the time limit that stands still until the file `late` exists.
+#: Runs hraft with a clock for the time limit that stands just before the limit until the file `late` exists.
 HRAFT = """
 import os, runpy
 from hraft.cli import processes
 from hraft.cli.locking import locks
 
-locks.monotonic_seconds = lambda: float(os.path.exists("late"))
+start = [0.0]
+locks.monotonic_seconds = lambda: (start.pop() if start else 0.04) + 0.02 * os.path.exists("late")
 processes.GRACE_SECONDS = {grace_seconds}
 runpy.run_module("hraft", run_name="__main__")
 """
@@ -104,12 +105,14 @@ import os
 from twisted.internet import reactor
 from hraft.cli.locking import locks
 
-child = locks.Child(reactor, ("true",), os.environ, 600.0, lambda: 600.0)
-child._reaper.join()
+child = locks.Child(reactor, ("sleep", "{}"), os.environ, 600.0, lambda: 600.0)
+{}
 child.stop_at(0.0)
 print(child.is_overdue)
+locks.processes.signal_all(9, None)
 """
 
 
-def test_a_job_that_has_ended_unnoticed_is_not_overdue():
-    assert b"False\n" == subprocess.check_output([sys.executable, "-c", PAUSED], timeout=PATIENCE_SECONDS)
+@pytest.mark.parametrize(("seconds", "step"), [(0, "child._reaper.join()"), (600, "child._kill_at_seconds = 0.0")])
+def test_a_job_that_has_ended_unnoticed_or_is_being_stopped_is_not_overdue(seconds, step):
+    assert b"False\n" == subprocess.check_output([sys.executable, "-c", PAUSED.format(seconds, step)], timeout=PATIENCE_SECONDS)

@@ -59,8 +59,8 @@ class IgnoredKeys:
         #: The names of all keys at the time when `_read` was last checked.
         self._checked_names: Collection[str] = ()
         self._has_warned_of_prefix = False
-        #: The undeclared names inside JSON values that have been checked, such as `db/readonly`.
-        self._checked_in_json: set[str] = set()
+        #: The undeclared names inside JSON values that have been checked, each with its model class.
+        self._checked_in_json: set[tuple[Any, str]] = set()
 
     def new_warnings(self, conversion: Conversion, values: Values) -> list[str]:
         """Return warnings about the keys that have not been reported yet.
@@ -95,12 +95,13 @@ class IgnoredKeys:
         """Return a warning if JSON values have new names that the model does not read."""
         if is_reading_unknown(conversion):
             return []
-        offers = {offer.key: offer for offer in conversion.document.offers_in_json}
+        present = conversion.document.offers_in_json
         # Check only new names, because each trial conversion blocks the event loop.
-        new = [offer for offer in conversion.document.offers_in_json if offer.key not in self._checked_in_json]
-        self._checked_in_json = set(offers)
+        new = [offer for offer in present if (class_of(offer.model), offer.name) not in self._checked_in_json]
+        self._checked_in_json = {(class_of(offer.model), offer.name) for offer in present}
+        offers = {offer.key: offer for offer in new}
         read = conversion.read_among(new, is_thorough=True, is_brief=True)
-        unread = sorted({offer.key for offer in new} - {offer.key for offer in read})
+        unread = sorted(offers.keys() - {offer.key for offer in read})
         if not unread:
             return []
         explanations = {}
