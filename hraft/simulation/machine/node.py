@@ -521,8 +521,10 @@ class ObservedStateMachine:
     def use_feature_level(self) -> Callable[[int], list[str]] | None:
         return getattr(self.inner, "use_feature_level", None)
 
-    def snapshot(self) -> Iterable[bytes]:
-        return self.inner.snapshot()
+    @property
+    def snapshot(self) -> Callable[[], Iterable[bytes]]:
+        """The original method, so that the node can detect a generator function."""
+        return self.inner.snapshot
 
     def restored(self, lines: Iterable[bytes]) -> ObservedStateMachine:
         return ObservedStateMachine(self._node, self.inner.restored(lines))
