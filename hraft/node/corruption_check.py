@@ -19,9 +19,11 @@ from itertools import islice
 from typing import Any
 
 import msgspec
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
 
-from hraft.node.environment import Environment, RunInThread
+from hraft.node.environment import Environment
+from hraft.node.events import EventLog
 from hraft.node.health import STATE_DIFFERS, Alarm, Alarms
 from hraft.node.state_machine import Applier
 from hraft.peers.interface import CompareState, StateHash
@@ -58,12 +60,13 @@ class StateHasher:
     thread. Only one index is handled at a time: a request for another index replaces the current one.
     """
 
-    def __init__(self, clock: IReactorTime, applier: Applier, run_in_background: RunInThread, release: str) -> None:
-        self._clock = clock
+    def __init__(self, environment: Environment, applier: Applier, events: EventLog) -> None:
+        self._clock = environment.clock
+        self._events = events
         self._next_slice: IDelayedCall | None = None
         self._applier = applier
-        self._run_in_background = run_in_background
-        self._release = f"{release}/{_LINES}"
+        self._run_in_background = environment.run_in_background
+        self._release = f"{environment.precautions.release}/{_LINES}"
         self._index = 0
         self._is_taken = False
         self._status = NEVER
@@ -104,9 +107,15 @@ class StateHasher:
     def _take(self) -> None:
         """Copy the state and start hashing the copy. Called when the requested entry is the last one applied."""
         self._is_taken = True
-        lines_of = getattr(self._applier.state_machine, "canonical_lines", None)
-        assert lines_of is not None
-        self._continue(self._index, iter(lines_of()), hashlib.blake2b(digest_size=16))
+        try:
+            self._continue(self._index, iter(self._applier.capture("canonical_lines")), hashlib.blake2b(digest_size=16))
+        except Exception:
+            self._skip(Failure(), self._index)
+
+    def _skip(self, failure: Failure, index: int) -> None:
+        self._events.warn_application(f"skipped a comparison of states, because `canonical_lines` failed: {failure.value!r}")
+        if index == self._index:
+            self._status = NEVER
 
     def _continue(self, index: int, lines: Iterator[bytes], digest: Any) -> None:
         """Hash the next batch of lines in the background thread, and schedule the following batch after a pause.
@@ -123,7 +132,7 @@ class StateHasher:
             else:
                 self._next_slice = self._clock.callLater(CHECK_REST_SECONDS, self._continue, index, lines, digest)
 
-        self._run_in_background(_hash_some, lines, digest).addCallback(hashed)
+        self._run_in_background(_hash_some, lines, digest).addCallback(hashed).addErrback(self._skip, index)
 
 
 def _hash_some(lines: Iterator[bytes], digest: Any) -> bool:
@@ -159,14 +168,16 @@ class _Round(msgspec.Struct):
 class CorruptionCheck:
     """Compares the state hashes of all members while this node leads, and answers the leader's hash requests on any node."""
 
-    def __init__(self, environment: Environment, node: RaftNode, applier: Applier, alarms: Alarms) -> None:
+    def __init__(self, environment: Environment, node: RaftNode, applier: Applier, alarms: Alarms, events: EventLog) -> None:
         self._clock = environment.clock
         self._node = node
         self._node_id = environment.node_id
         self._transport = environment.transport
         self._alarms = alarms
         self._interval_seconds = environment.precautions.check_interval_seconds
-        self._hashing = StateHasher(environment.clock, applier, environment.run_in_background, environment.precautions.release)
+        self._hashing = StateHasher(environment, applier, events)
+        self._events = events
+        self._must_warn = getattr(applier.state_machine, "canonical_lines", None) is None
         self._term = 0
         self._due_seconds = 0.0
         self._round: _Round | None = None
@@ -197,6 +208,9 @@ class CorruptionCheck:
             self._alarms.clear(STATE_DIFFERS)
         if self._interval_seconds is None:
             return
+        if self._must_warn and len(node.configuration.members) > 1:
+            self._must_warn = False
+            self._events.warn_application("cannot detect members whose states differ; add `canonical_lines` to the state machine")
         term = node.current_term if node.role is Role.LEADER else 0
         if term != self._term:
             self._term, self._round = term, None

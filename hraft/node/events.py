@@ -6,6 +6,7 @@ structured fields, so that the output of `--log-format json` can be searched.
 
 from __future__ import annotations
 
+import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -120,6 +121,13 @@ class EventLog:
 
     def defect(self, failure: Failure) -> None:
         _log.failure("{node}: internal error", failure, node=self._node_id)
+
+    def state_machine_failed(self, failure: Failure) -> None:
+        _log.failure("{node}: the state machine raised an exception", failure, node=self._node_id)
+
+    def warn_application(self, text: str) -> None:
+        """Warn about the state machine through Python's `logging`, because an embedding program often has no Twisted log."""
+        logging.getLogger("hraft").warning("%s: %s", self._node_id, text)
 
     def observer_failed(self, failure: Failure) -> None:
         _log.failure("{node}: internal error in an observer of this node", failure, node=self._node_id)

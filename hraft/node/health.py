@@ -73,6 +73,10 @@ ADVICE: Final[dict[AlarmKind, str]] = {
         "the data directories of all nodes. If one cluster is a staging copy, stop the copy, or correct --join on all nodes"
     ),
 }
+_ADVICE_FOR_APPLICATION_STATE: Final = (
+    "the application's state machine is probably not deterministic; the usual causes are the order of a set, clocks, random "
+    "numbers, and changed code. Keep all data directories, and correct the code before you replace a member"
+)
 
 
 class Alarm(msgspec.Struct, frozen=True):
@@ -95,7 +99,8 @@ class Alarm(msgspec.Struct, frozen=True):
 class Alarms:
     """The alarms of one node, at most one of each kind, and those that other members have reported."""
 
-    def __init__(self, clock: IReactorTime, events: EventLog) -> None:
+    def __init__(self, clock: IReactorTime, events: EventLog, has_store: bool = True) -> None:
+        self._has_store = has_store
         self._clock = clock
         self._events = events
         self._active: dict[str, Alarm] = {}
@@ -150,7 +155,14 @@ class Alarms:
         # A split brain alarm is also logged when its detail changes. The detail states whether the node still serves clients, and
         # the operator must be able to see in the log when that changed.
         if before is None or before.members != alarm.members or (alarm.kind == SPLIT_BRAIN and before.detail != alarm.detail):
-            self._events.alarmed(alarm.kind, alarm.members, alarm.detail, ADVICE[alarm.kind])
+            self._events.alarmed(alarm.kind, alarm.members, alarm.detail, self.advice(alarm))
+
+    def advice(self, alarm: Alarm) -> str:
+        """Return what the operator should do about an alarm."""
+        # Without hashes, the alarm reports conflicting logs, which a state machine cannot cause.
+        if alarm.kind == STATE_DIFFERS and alarm.hashes and not self._has_store:
+            return _ADVICE_FOR_APPLICATION_STATE
+        return ADVICE[alarm.kind]
 
     def clear(self, kind: str) -> None:
         """End an alarm, if it is active."""

@@ -7,18 +7,20 @@ received snapshot is loaded in another thread. Entries that are committed in the
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from inspect import isgeneratorfunction, unwrap
+from typing import Literal
 
 import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
-from hraft.errors import FormatUnknown, StorageFull, format_error
+from hraft.errors import FormatUnknown, StorageFull, format_error, printable
 from hraft.metrics import Histogram
 from hraft.node.environment import Environment, RunInThread
 from hraft.node.events import EventLog
-from hraft.node.interface import StateMachine
+from hraft.node.interface import StateMachine, has_store
 from hraft.node.proposals import Proposals
 from hraft.node.results import OwnResults
 from hraft.raft.node import RaftNode
@@ -34,6 +36,14 @@ SNAPSHOT_RETRY_SECONDS = 10.0
 #: The most entries that log compaction keeps because a follower still needs them, even if that exceeds its usual limit. For
 #: example, a follower that is receiving a snapshot also needs all entries that were written since that snapshot.
 NEEDED_ENTRIES_COUNT = 400_000
+#: A node warns if a state machine's generator blocks the reactor thread for longer than this.
+SLOW_GENERATOR_SECONDS = 0.1
+#: How much of an application's command is logged if applying it fails.
+SHOWN_COMMAND_BYTES = 200
+
+
+class _ApplyFailed(Exception):
+    """The state machine's `apply` raised an exception. The message is the reason with which the node stops."""
 
 
 class Applier:
@@ -122,9 +132,9 @@ class Applier:
             if queue and self._restore is None and not self._is_stopped:
                 self._next_batch = self._clock.callLater(0, self._apply_batch)
             self._applied()
-        except FormatUnknown as error:
+        except (FormatUnknown, _ApplyFailed) as error:
             self._environment.halt(str(error))
-        except Exception as error:  # The state machine must not raise, so its state can no longer be trusted.
+        except Exception as error:
             self._events.defect(Failure())
             self._environment.halt(f"applying failed after entry {self.applied_id.index}: {error!r}")
 
@@ -139,6 +149,9 @@ class Applier:
                 # such commands, and all nodes must reach the same state. At higher levels, the error halts the node.
                 if self.configuration.feature_level:
                     raise
+            except Exception as error:  # The state machine must not raise, so its state can no longer be trusted.
+                self._events.state_machine_failed(Failure())
+                raise _ApplyFailed(self._describe_failure(entry, error)) from error
             if self.own_results.commands:
                 self.own_results.applied(entry, result)
         applied_id = self.applied_id = EntryId(entry.term, entry.index)
@@ -157,6 +170,14 @@ class Applier:
             self._proposals.applied(applied_id, result)
         if applied_id.index == self._marked_index:
             self._at_mark()
+
+    def _describe_failure(self, entry: Entry, error: Exception) -> str:
+        what = f"entry {entry.index}"
+        if not has_store(self.state_machine):  # The store's commands can contain secrets.
+            beginning = printable(entry.command[:SHOWN_COMMAND_BYTES].decode(errors="ignore"))
+            what += f" (beginning of the command: {beginning})"
+        way_out = "keep the data directory, because a restart with corrected code recovers everything"
+        return f"the state machine failed to apply {what}: {error!r}; {way_out}"
 
     def _has_log_outgrown_state(self) -> bool:
         """Return whether the log has grown enough, relative to the size of the state, to justify the cost of a snapshot.
@@ -179,6 +200,24 @@ class Applier:
             self._events.repaired(use_feature_level(configuration.feature_level))
 
     # --- snapshots -------------------------------------------------------------------------------
+
+    def capture(self, method: Literal["snapshot", "canonical_lines"]) -> Iterable[bytes]:
+        """Call a method of the state machine, and return lines that later commands do not change."""
+        lines: Iterable[bytes] = getattr(self.state_machine, method)()
+        # Check both methods, because one often returns the result of the other.
+        methods = filter(None, (self.state_machine.snapshot, getattr(self.state_machine, "canonical_lines", None)))
+        if not any(isgeneratorfunction(unwrap(each, stop=isgeneratorfunction)) for each in methods):
+            return lines
+        # The body of a generator function has not run yet, so it cannot have copied the state.
+        began_at = self._clock.seconds()
+        lines = list(lines)
+        seconds = self._clock.seconds() - began_at
+        if seconds > SLOW_GENERATOR_SECONDS:
+            self._events.warn_application(
+                f"the state machine's `{method}` blocked this node for {seconds:.2f} s; instead of using `yield` in `snapshot` "
+                "or `canonical_lines`, copy the state and return a generator expression over the copy"
+            )
+        return lines
 
     def restore_now(self, snapshot: Snapshot) -> None:
         """Load the state machine from a snapshot at startup, before any request is served. Blocks. Raises LogCorrupted."""
@@ -298,7 +337,12 @@ class Compaction:
         if self._clock.seconds() < self._not_before:
             return
         snapshot = Snapshot(applier.applied_id.index, applier.applied_id.term, applier.configuration)
-        lines = applier.state_machine.snapshot()
+        try:
+            lines = applier.capture("snapshot")
+        except Exception:
+            self._events.state_machine_failed(Failure())
+            self._failed(Failure())
+            return
         applier.snapshot_taken()
         self._is_busy = True
         self._began_at = self._clock.seconds()

@@ -15,7 +15,7 @@ from hraft.http.messages import DONE, JSON, Request, Response, go_json, headers_
 from hraft.kv.store import KeyValueStore
 from hraft.member_names import name_of
 from hraft.node import NodeService
-from hraft.node.health import ADVICE, Alarm
+from hraft.node.health import Alarm
 from hraft.peers.interface import MemberChange
 from hraft.web.bodies import decoded, json_response, parse_join
 from hraft.web.parameters import NO_PARAMETERS, bad
@@ -293,7 +293,7 @@ def alarm_documents(node: NodeService, alarms: Iterable[Alarm]) -> list[AlarmDoc
             kind=alarm.kind,
             members=list(map(name_of, alarm.members)),
             detail=alarm.detail,
-            advice=ADVICE[alarm.kind],
+            advice=node.alarms.advice(alarm),
             age_seconds=int(node.alarms.age_seconds(alarm)),
             index=alarm.index,
             hashes=alarm.hashes,
