@@ -114,7 +114,7 @@ def pooled_http_client(reactor: Any, files: TlsFiles) -> tuple[HTTPClient, web.H
     pool.maxPersistentPerHost = _CONNECTIONS_COUNT
     pool.cachedConnectionTimeout = round(IDLE_SECONDS)
     endpoint_factory = EndpointFactory(reactor, CertificateFiles(files.cert, files.key, files.cacert, LABELS))
-    return HTTPClient(web.Agent.usingEndpointFactory(reactor, endpoint_factory, pool), data_to_body_producer=_Body), pool
+    return endpoint_factory.http_client(pool), pool
 
 
 @implementer(IAgentEndpointFactory)
@@ -130,6 +130,10 @@ class EndpointFactory:
         self._certificates = LiveCertificates("client", files, reactor)
         if files.is_there:
             self._certificates.open()
+
+    def http_client(self, pool: web.HTTPConnectionPool | None) -> HTTPClient:
+        """Return an HTTP client that connects to these endpoints."""
+        return HTTPClient(web.Agent.usingEndpointFactory(self._reactor, self, pool), data_to_body_producer=_Body)
 
     def endpointForURI(self, uri: web.URI) -> IStreamClientEndpoint:
         """Return the endpoint for a URI. Only the scheme, host and port are used."""
@@ -349,7 +353,7 @@ class _Url(URL):
 class _Body:
     """A request body that is sent together with the headers.
 
-    treq's own body producer would send the body in a later reactor iteration.
+    treq's own body producer would send the body in a later iteration of the global reactor, which may not be running.
     """
 
     def __init__(self, data: bytes) -> None:
