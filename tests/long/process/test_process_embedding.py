@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -12,12 +11,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.browser import DashboardTab, chromium
-from tests.support.paths import ROOT
+from tests.support.client_examples import example
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
 
-PAGE = ROOT / "docs" / "embedding.md"
-APPLICATION = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)[0]
+APPLICATION = example("embedding.md", "class Tally")
 
 
 class TallyNode(Node):

@@ -18,7 +18,7 @@ from tests.support.paths import ROOT
 PAGE = ROOT / "docs" / "embedding.md"
 APPLICATION = example("embedding.md", "class Tally")
 COUNTER = example("embedding.md", "class Counter")
-IN_A_THREAD = example("embedding.md", "blockingCallFromThread")
+IN_A_THREAD = example("embedding.md", "web-node")
 TEST_WITH_A_NODE = example("simulation.md", "hraft_node")
 
 
@@ -26,11 +26,8 @@ def test_the_example(hraft_cluster: Callable[..., Cluster]) -> None:
     """The code works for readers who copy it."""
     namespace: dict[str, Any] = {"__name__": "tally"}
     exec(compile(APPLICATION, str(PAGE), "exec"), namespace)
-    cluster = hraft_cluster(seed=1, state_machine=namespace["Tally"])
-    assert cluster.propose(b'{"for":"ada"}') == 1
-    cluster.crash(cluster.leader())
-    assert cluster.propose(b'{"for":"ada"}') == 2
-    assert cluster.read().votes == {"ada": 2}
+    exec(example("embedding.md", "hraft_cluster").replace("from tally import Tally", ""), namespace)
+    namespace["test_votes_survive_a_crash"](hraft_cluster)
 
 
 def test_the_example_with_a_node(hraft_node: NodeProcess) -> None:
@@ -60,7 +57,10 @@ def test_the_example_with_threads(tmp_path: Path) -> None:
     script = IN_A_THREAD.replace('["web-node"]', '["--haddr", "localhost:0", "--raddr", "localhost:0", "web-node"]')
     end = "print(vote('ada'), vote('ada'), votes())\nblockingCallFromThread(reactor, hraft.stopService)\n"
     run = subprocess.run([sys.executable, "-c", script + end], cwd=tmp_path, capture_output=True, text=True, timeout=300)
-    assert (0, "1 2 {'ada': 2}\n", "") == (run.returncode, run.stdout, run.stderr)
+    assert (0, "1 2 {'ada': 2}\n") == (run.returncode, run.stdout)
+    assert "leader" in run.stderr
+    assert "outside the reactor thread" not in run.stderr
+    assert "Traceback" not in run.stderr
 
 
 class PageTests(TestCase):
