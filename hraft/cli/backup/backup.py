@@ -169,10 +169,15 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
         "node_id": node_id or raddr,
         "backup_cluster_id": made.backup_cluster_id,
         "index": made.snapshot.index,
-        "keys": made.keys_count,
-        "revision": made.revision,
-        "users": made.users_count,
     }
+    if made.is_application:
+        state = "the state of an application"
+        print_error("hraft: start this node with the application that the backup comes from, and not with `twist hraft`")
+        if no_users:
+            session.warn("--no-users removes nothing, because the state of an application is copied unchanged")
+    else:
+        state = f"{counted(made.keys_count, 'key')} at revision {made.revision}"
+        told.update(keys=made.keys_count, revision=made.revision, users=made.users_count)
     if made.users_count:
         print_error(
             f"hraft: the backup has {counted(made.users_count, 'user')}, with the tokens, passwords and permissions "
@@ -188,8 +193,8 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
         session.printing.document(told)
     else:
         session.printing.line(
-            f"{directory}: created cluster {made.cluster_id} with node {node_id or raddr}, {counted(made.keys_count, 'key')} "
-            f"at revision {made.revision}, from a backup of cluster {made.backup_cluster_id}"
+            f"{directory}: created cluster {made.cluster_id} with node {node_id or raddr}, {state}, "
+            f"from a backup of cluster {made.backup_cluster_id}"
         )
     print_error(
         "hraft: a backup does not record whether its cluster required a login; if it did, start the node with --auth and "
@@ -226,6 +231,11 @@ def recover(
     """
     with held(directory) as path:
         recovery = planned_recovery(path, raddr, skip_unsupported, application)
+    if skip_unsupported and recovery.is_application:
+        session.warn(
+            "--skip-unsupported skips nothing, because all commands of an application are copied; if `apply` raises an exception "
+            "for a command, correct the code and restart the nodes with their old directories, which loses no data"
+        )
     for sentence in recovery.sentences():
         session.printing.line(sentence)
     if new_directory is not None:

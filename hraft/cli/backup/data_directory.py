@@ -14,6 +14,7 @@ from glob import escape, glob
 
 from hraft.errors import BadCommand, Compacted, DirectoryUnusable, FormatUnknown, LogCorrupted, format_error
 from hraft.kv.commands import decode_command
+from hraft.kv.snapshot import STORE_START
 from hraft.kv.store import KeyValueStore
 from hraft.raft.types import ORIGIN, Configuration, Entry, EntryId, EntryKind, Snapshot
 from hraft.storage.commit_hint import read_commit_hint
@@ -218,8 +219,8 @@ def _size_bytes(files: FileSystem, path: str) -> int:
 # or not.
 
 
-#: Every snapshot of the key-value store begins its state with these bytes, in all versions of hraft.
-_STORE = b'{"store":'
+#: Enough of a snapshot's state to match `STORE_START`.
+_START_BYTES = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,16 +285,23 @@ def read_store(path: str) -> tuple[Layout, KeyValueStore]:
 
 
 @contextmanager
+def verified_lines(path: str) -> Iterator[tuple[Layout, Iterator[bytes]]]:
+    """Verify a snapshot or backup file, and yield its layout and an iterator over its lines. Raises LogCorrupted."""
+    with _opened(path) as (file, layout):
+        verify(file.read, layout, path)
+        yield layout, read_lines(file.read, layout, path)
+
+
+@contextmanager
 def store_lines(path: str) -> Iterator[tuple[Layout, Iterator[bytes]]]:
-    """Verify a snapshot or backup file, and yield its layout and an iterator over its lines. Raises LogCorrupted.
+    """Yield the same as `verified_lines`, for a file that must contain the key-value store. Raises LogCorrupted.
 
     The `with` block is expected to decode the lines as a key-value store. If it raises LogCorrupted, the error is replaced by one
     that names the file and the likely cause.
     """
-    with _opened(path) as (file, layout):
-        verify(file.read, layout, path)
+    with verified_lines(path) as (layout, lines):
         try:
-            yield layout, read_lines(file.read, layout, path)
+            yield layout, lines
         except LogCorrupted as error:
             if not has_store(path):
                 problem = "has no key-value store, but the state of an application, which this command cannot read"
@@ -319,7 +327,7 @@ def is_of_an_application(contents: Contents) -> bool | None:
 def has_store(path: str) -> bool:
     """Return whether a snapshot or backup file contains the key-value store, as opposed to an application's own state."""
     with _opened(path) as (file, layout):
-        return file.read(layout.lines_start, len(_STORE)) == _STORE
+        return STORE_START.match(file.read(layout.lines_start, _START_BYTES)) is not None
 
 
 @contextmanager

@@ -207,7 +207,6 @@ def test_recover_copies_the_snapshot_and_the_commands_of_an_application(tmp_path
     storage.close()
     assert ({"n1": "h1:1"}, HardState(2)) == (found.snapshot.configuration.voters, found.hard_state)
     assert [(b'{"for":"ada"}', None), (b"", None)] == [(each.command, each.configuration) for each in found.entries]
-    assert "state of an application" in run("restore", made.snapshots()[0], str(tmp_path / "restored")).stderr
 
 
 def test_recover_copies_the_log_of_an_application_without_a_snapshot(tmp_path: Path) -> None:
