@@ -18,6 +18,7 @@ from hraft.raft.quorum import majority_count
 from hraft.raft.types import EntryKind, Role
 from hraft.simulation.checks.checked_world import CheckedWorld
 from hraft.simulation.checks.disk_check import check_damaged_copies, check_torn_save
+from hraft.simulation.checks.restore_check import first_difference
 from hraft.simulation.checks.store_check import check_invariants, check_restored
 from hraft.simulation.machine.node import CLUSTER_ID, SimulatedNode
 from hraft.simulation.machine.trace import Violation
@@ -229,8 +230,8 @@ def _check_equal_states(world: CheckedWorld) -> None:
     states = {node.node_id: list(node.state_machine.snapshot()) for node in world.members()}
     first = next(iter(states))
     for node_id, state in states.items():
-        if state != states[first]:
-            raise Violation("equal states", f"{node_id} has {state[:20]}, {first} has {states[first][:20]}")
+        if difference := first_difference(state, states[first]):
+            raise Violation("equal states", f"the snapshot of {node_id} differs from that of {first}: {difference}")
 
 
 def _check_logs(world: CheckedWorld) -> None:
