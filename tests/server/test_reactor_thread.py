@@ -142,3 +142,13 @@ def test_a_node_joins_without_the_global_reactor() -> None:
         print(blockingCallFromThread(second, other.submit, b"1").result)
     """
     assert "2" == output_of(program, warnings_count=0)
+
+
+def test_a_right_call_before_the_first_tick_causes_no_warning() -> None:
+    """Twisted's own record of the reactor thread names the second reactor here."""
+    program = """
+        start(SelectReactor())
+        unstarted = HraftService(reactor, hraft.settings, Count())
+        print(blockingCallFromThread(reactor, lambda: unstarted.read().addErrback(lambda failure: failure.type.__name__)))
+    """
+    assert "ReadFailed" == output_of(program, warnings_count=0)
