@@ -53,14 +53,19 @@ class _SharedDeferred(Deferred[Any]):
         reactor.callFromThread(lambda: maybeDeferred(work).chainDeferred(self))
 
     def _in_reactor(self, method: Callable[..., object], /, *arguments: Any, **keywords: Any) -> Deferred[Any]:
-        self._reactor.callFromThread(lambda: method(self, *arguments, **keywords))
+        """Add a callback now, but let the reactor run it. Until then, the pause keeps other Deferreds from taking the result."""
+        self.pause()
+        method(self, *arguments, **keywords)
+        self._reactor.callFromThread(self.unpause)
         return self
 
     addCallbacks: Any = partialmethod(_in_reactor, Deferred.addCallbacks)
     addCallback: Any = partialmethod(_in_reactor, Deferred.addCallback)
     addErrback: Any = partialmethod(_in_reactor, Deferred.addErrback)
     addBoth: Any = partialmethod(_in_reactor, Deferred.addBoth)
-    cancel: Any = partialmethod(_in_reactor, Deferred.cancel)
+
+    def cancel(self) -> None:
+        self._reactor.callFromThread(super().cancel)
 
     def asFuture(self, loop: Any) -> Any:
         import asyncio
@@ -75,5 +80,7 @@ class _SharedDeferred(Deferred[Any]):
             # Twisted resumes the coroutine after the reactor has added all callbacks. asyncio rejects a Deferred instead.
             yield _SharedDeferred(self._reactor, lambda: None)
         except RuntimeError:
-            return (yield from self.asFuture(None))
-        return (yield from super().__await__())
+            pass  # Wait outside this clause, so that the error does not become the context of a later one.
+        else:
+            return (yield from super().__await__())
+        return (yield from self.asFuture(None))

@@ -65,7 +65,8 @@ def test_an_asyncio_task_gets_results_and_errors() -> None:
             print(await hraft.read().addCallback(lambda count: count.total))
             try:
                 await hraft.submit("no bytes")
-            except BadCommand:
+            except BadCommand as error:
+                assert not isinstance(error.__context__, RuntimeError)
                 print("rejected")
         asyncio.run(main())
     """
@@ -152,3 +153,15 @@ def test_a_right_call_before_the_first_tick_causes_no_warning() -> None:
         print(blockingCallFromThread(reactor, lambda: unstarted.read().addErrback(lambda failure: failure.type.__name__)))
     """
     assert "ReadFailed" == output_of(program, warnings_count=0)
+
+
+def test_another_deferred_gets_the_result_after_the_callbacks() -> None:
+    program = """
+        gate, outer = threading.Event(), Deferred()
+        reactor.callFromThread(gate.wait)
+        outer.addCallback(lambda _: hraft.submit(b"1").addCallback(lambda applied: applied.result)).addBoth(results.put)
+        outer.callback(None)
+        gate.set()
+        print(results.get())
+    """
+    assert "1" == output_of(program)
