@@ -20,7 +20,7 @@ from hraft.errors import FormatUnknown, StorageFull, format_error, printable
 from hraft.metrics import Histogram
 from hraft.node.environment import Environment, RunInThread
 from hraft.node.events import EventLog
-from hraft.node.interface import StateMachine, has_store
+from hraft.node.interface import StateMachine, is_store
 from hraft.node.proposals import Proposals
 from hraft.node.results import OwnResults
 from hraft.raft.node import RaftNode
@@ -173,7 +173,7 @@ class Applier:
 
     def _describe_failure(self, entry: Entry, error: Exception) -> str:
         what = f"entry {entry.index}"
-        if not has_store(self.state_machine):  # The store's commands can contain secrets.
+        if not is_store(self.state_machine):  # The store's commands can contain secrets.
             beginning = printable(entry.command[:SHOWN_COMMAND_BYTES].decode(errors="ignore"))
             what += f" (beginning of the command: {beginning})"
         way_out = "keep the data directory, because a restart with corrected code recovers everything"

@@ -161,6 +161,8 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
 
     If FILE is -, the backup is read from stdin. Afterwards, start this node, and let the other nodes join it. Their data
     directories must be empty. Leases restart with their full lifetime, and client sessions are removed.
+
+    FILE can also be the backup of an application with its own state machine. Start the node with that application.
     """
     with seekable(file, directory) as path:
         made = restored_from(path, directory, node_id or raddr, raddr, not no_users)

@@ -59,6 +59,8 @@ def _replay(make_state_machine: Callable[[], StateMachine], entries: Sequence[En
             return "`restored` returns None instead of a new state machine"
         _use_feature_level(level, copy)
         if difference := first_difference(_state(copy), _state(original)):
+            if sorted(_state(copy)) == sorted(_state(original)):
+                return "`restored` changes the order of the lines; if `apply` ignores that order, sort them in `canonical_lines`"
             return f"`restored` returns a different state: {difference}"
     return None
 
