@@ -1,4 +1,4 @@
-"""Runs the recipes of docs/recipes.md."""
+"""Runs the recipes of the manual."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 
 from hraft.client.transactions import Put
 from tests.client.client_cases import ClientTestCase
-from tests.support.client_examples import example, no_usage_warnings  # noqa: F401
+from tests.support.client_examples import no_usage_warnings, recipe  # noqa: F401
 
 #: The other examples are programs, which tests/slow/process runs.
 FUNCTIONS = ("register", "run_daily", "run_unless_busy", "lead", "is_allowed")
@@ -22,7 +22,7 @@ class RecipeTests(ClientTestCase):
         super().setUp()
         self.names: dict[str, Any] = {"__name__": "example"}
         for name in FUNCTIONS:
-            exec(example("recipes.md", f"def {name}("), self.names)
+            exec(recipe(f"def {name}("), self.names)
 
     def test_service_discovery(self) -> None:
         """An address is listed while its service is connected, and registered again after a long disconnection."""

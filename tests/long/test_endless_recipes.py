@@ -1,4 +1,4 @@
-"""The recipes of docs/recipes.md that run for ever go on after an outage that outlasts several deadlines."""
+"""The recipes of the manual that run for ever go on after an outage that outlasts several deadlines."""
 
 import asyncio
 import re
@@ -6,12 +6,12 @@ import re
 import pytest
 
 from hraft import Put
-from tests.support.client_examples import examples
+from tests.support.client_examples import recipes
 
 #: The first function with an endless loop in each example.
 RECIPES = {
     re.findall(r"async def (\w+)", source.partition("while True:")[0])[-1]: source
-    for source in examples("recipes.md")
+    for source in recipes()
     if "while True:" in source
 }
 OUTAGE_SECONDS = 80

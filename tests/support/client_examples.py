@@ -9,6 +9,8 @@ import pytest
 from tests.support.paths import ROOT
 
 DOCS = ROOT / "docs"
+#: The pages with recipes, which are examples that users copy into their programs.
+RECIPE_PAGES = ("recipes.md", "locks.md")
 
 
 def examples(page: str) -> list[str]:
@@ -20,6 +22,17 @@ def examples(page: str) -> list[str]:
 def example(page: str, words: str) -> str:
     """Return the one Python example of a page that has these words."""
     [found] = [each for each in examples(page) if words in each]
+    return found
+
+
+def recipes() -> list[str]:
+    """Return the Python examples of all pages with recipes."""
+    return [source for page in RECIPE_PAGES for source in examples(page)]
+
+
+def recipe(words: str) -> str:
+    """Return the one recipe that has these words."""
+    [found] = [each for each in recipes() if words in each]
     return found
 
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.support.client_examples import example, examples
+from tests.support.client_examples import examples, recipe
 from tests.support.pages import first_block
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.programs import Program
@@ -92,7 +92,7 @@ def test_each_recipe_has_a_use():
 def test_the_recipes_work_without_a_warning(deployed):
     shell(deployed, "hraft put web/settings/page_size 30; hraft put web/flags/checkout on")
     for text, use in USES.items():
-        (deployed.folder / "recipe.py").write_text(example("recipes.md", text) + use)
+        (deployed.folder / "recipe.py").write_text(recipe(text) + use)
         with Program(deployed, "recipe", "recipe") as program:
             assert (0, "") == (program.process.wait(PATIENCE_SECONDS), program.log()), text
 
@@ -100,7 +100,7 @@ def test_the_recipes_work_without_a_warning(deployed):
 @pytest.mark.parametrize("text", ENDLESS_USES)
 def test_an_endless_recipe_logs_a_refusal_and_continues(deployed, text):
     use, prefix = ENDLESS_USES[text]
-    (deployed.folder / "recipe.py").write_text(example("recipes.md", text) + use)
+    (deployed.folder / "recipe.py").write_text(recipe(text) + use)
     shell(deployed, "mv web.token valid.token; echo revoked > web.token")
     with Program(deployed, "recipe", "recipe") as program:
         wait_until(lambda: "trying again" in program.log() or "Traceback" in program.log(), "the refusal is logged")
