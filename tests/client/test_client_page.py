@@ -13,7 +13,7 @@ from tests.client.client_cases import ClientTestCase
 from tests.support.client_examples import examples, no_usage_warnings  # noqa: F401
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "client.md"
-EXAMPLES = [*examples(PAGE.name), *examples("locks.md")]
+EXAMPLES = [*examples(PAGE.name), *examples("locks.md"), *examples("jobs.md")]
 
 
 class PageTests(ClientTestCase):

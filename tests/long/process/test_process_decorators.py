@@ -98,7 +98,7 @@ def test_ctrl_c_releases_the_lock_and_completes_no_period(cluster, address):
 @needs_posix
 def test_the_examples_and_the_command_share_their_periods(cluster, address):
     """The intervals are made so long that no period ends during the test."""
-    examples = [example("locks.md", "def close_ledger("), example("client.md", "def send_report(")]
+    examples = [example("locks.md", "def close_ledger("), example("jobs.md", "def send_report(")]
     back_up = examples[1].replace("send_report", "back_up").replace('"web/jobs/report"', '"web/jobs/backup"')
     source = "\n".join([*examples, back_up, "close_ledger(1), send_report(), back_up()"])
     source = source.replace('"1h"', '"9999w"')

@@ -22,7 +22,7 @@ from hraft.kv.users import Rule, User
 from tests.support.paths import ROOT
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 
-RECIPES = (ROOT / "docs" / "recipes.md").read_text("utf-8")
+RECIPES = (ROOT / "docs" / "jobs.md").read_text("utf-8")
 
 
 def in_thread(function, *arguments):
