@@ -1,4 +1,4 @@
-"""The web applications of docs/recipes.md, each with two real workers, through the troubles of a cluster."""
+"""The web applications of docs/settings.md, each with two real workers, through the troubles of a cluster."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.support.client_examples import example, examples
+from tests.support.client_examples import example
 from tests.support.preloaded import check_starts
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
 from tests.support.programs import WebServer
@@ -19,7 +19,8 @@ from tests.support.requirements import needs_library
 
 pytestmark = [needs_library(name) for name in ("fastapi", "uvicorn", "django", "flask", "gunicorn")]
 
-FASTAPI, DJANGO = examples("recipes.md")[:2]
+FASTAPI = example("settings.md", "FastAPI(")
+DJANGO = example("settings.md", "JsonResponse")
 FLASK = example("settings.md", "Flask")
 #: Each recipe gets a view of the other kind, and headers that tell the workers apart and have the age of their settings.
 FASTAPI += """
