@@ -1,4 +1,4 @@
-"""A provider for OpenFeature, the standard API for feature flags (docs/libraries.md#openfeature).
+"""A provider for OpenFeature, the standard API for feature flags (docs/flags.md).
 
     api.set_provider(HraftProvider(BlockingClient(), "web/flags/"))
 

@@ -123,7 +123,7 @@ def import_new_price(shop: Deployment) -> None:
     settings = shop.folder / "settings.toml"
     settings.write_text(settings.read_text().replace(str(FIRST_PRICE_CENTS), str(PRICE_CENTS)))
     shop.as_web(documented("docs/command-line.md", "hraft import settings.toml"))
-    shop.as_web(documented("docs/recipes.md", "hraft import flags.yaml"))
+    shop.as_web(documented("docs/flags.md", "hraft import flags.yaml"))
     shop.as_web(documented(README, "hraft import"))
 
 
