@@ -16,7 +16,7 @@ from tests.support.paths import ROOT
 from tests.support.processes import PATIENT, wait_until
 from tests.support.upgrades import replace
 
-RECIPES = (ROOT / "docs" / "recipes.md").read_text("utf-8")
+RECIPES = (ROOT / "docs" / "rate-limits.md").read_text("utf-8")
 #: Counts, alone and under a lock, and sets keys with a ttl, until stdin is closed. It works with each release of the client.
 PROGRAM = """
 import select, sys, hraft

@@ -1,4 +1,4 @@
-"""The applications of docs/libraries.md, each with four real workers."""
+"""The applications of docs/rate-limits.md, each with four real workers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SERVERS = {"flask_limiter": GUNICORN, "slowapi": (*GUNICORN, "--worker-class", "
 
 def start(cluster, library, arguments, workers_count):
     uri = f"hraft://{','.join(node.http_address for node in cluster.nodes)}"
-    source = example("libraries.md", f"from {library} ").replace('"hraft://host1:11000,host2:11000"', f"{uri!r}, {arguments}")
+    source = example("rate-limits.md", f"from {library} ").replace('"hraft://host1:11000,host2:11000"', f"{uri!r}, {arguments}")
     return WebServer(cluster, "service", source, *SERVERS[library], workers_count=workers_count)
 
 

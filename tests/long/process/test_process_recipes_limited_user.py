@@ -39,7 +39,7 @@ asyncio.run(main())
     "HraftProvider": "assert has_checkout(7, 'ann@example.org')",
     "def run_daily": WITH_CLIENT.format("run_daily(client, 'backup', datetime.datetime(2027, 3, 1), work)"),
     "def run_unless_busy": WITH_CLIENT.format("run_unless_busy(client, 'web/locks/sync', work)"),
-    "def is_allowed": WITH_CLIENT.format("is_allowed(client, 'ann', 1)"),
+    "def is_allowed": WITH_CLIENT.format("is_allowed(client, 'bob', 1)"),
     "class LockPipeline": """
 from types import SimpleNamespace
 from twisted.internet.task import react
