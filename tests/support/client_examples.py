@@ -10,7 +10,7 @@ from tests.support.paths import ROOT
 
 DOCS = ROOT / "docs"
 #: The pages with recipes, which are examples that users copy into their programs.
-RECIPE_PAGES = ("recipes.md", "locks.md", "jobs.md", "elections.md", "settings.md", "flags.md", "rate-limits.md")
+RECIPE_PAGES = ("locks.md", "jobs.md", "elections.md", "settings.md", "flags.md", "rate-limits.md", "application-servers.md")
 
 
 def examples(page: str) -> list[str]:

@@ -1,11 +1,12 @@
 """The recipes work for the limited user of docs/deploying.md, and the endless recipes outlast a rejected token."""
 
+import re
 import subprocess
 import sys
 
 import pytest
 
-from tests.support.client_examples import examples, recipe
+from tests.support.client_examples import recipe, recipes
 from tests.support.pages import first_block
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.programs import Program
@@ -37,6 +38,7 @@ asyncio.run(main())
 """,
     "JsonResponse": "assert settings.value.page_size == 30",
     "HraftProvider": "assert has_checkout(7, 'ann@example.org')",
+    "def bill": WITH_CLIENT.format("bill(client, work) is None"),
     "def run_daily": WITH_CLIENT.format("run_daily(client, 'backup', datetime.datetime(2027, 3, 1), work)"),
     "def run_unless_busy": WITH_CLIENT.format("run_unless_busy(client, 'web/locks/sync', work)"),
     "def is_allowed": WITH_CLIENT.format("is_allowed(client, 'bob', 1)"),
@@ -84,9 +86,10 @@ def deployed(cluster):
     return cluster
 
 
-def test_each_recipe_has_a_use():
-    known = [*USES, *ENDLESS_USES, "def test_"]
-    assert [] == [source for source in examples("recipes.md") if not any(text in source for text in known)]
+def test_each_function_for_a_client_has_a_use():
+    known = [*USES, *ENDLESS_USES, "def work(", "def locked("]  # The tests of their pages run the last two.
+    functions = [source for source in recipes() if re.search(r"def \w+\(client\b", source)]
+    assert [] == [source for source in functions if not any(text in source for text in known)]
 
 
 def test_the_recipes_work_without_a_warning(deployed):

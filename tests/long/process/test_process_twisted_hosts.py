@@ -1,4 +1,4 @@
-"""The recipes of docs/recipes.md for Twisted's own programs, in real `twistd` and Scrapy."""
+"""The recipes of docs/application-servers.md for Twisted's own programs, in real `twistd` and Scrapy."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def wait_for(program, words, count=1):
 @pytest.mark.parametrize("reactor", ["default", "asyncio"])
 def test_a_service_runs_in_one_process(cluster, reactor):
     [node] = cluster.start(1, "--inmem")
-    (cluster.folder / "work.tac").write_text(example("recipes.md", "class Exclusive(") + APPLICATION)
+    (cluster.folder / "work.tac").write_text(example("application-servers.md", "class Exclusive(") + APPLICATION)
     (cluster.folder / "twistd.py").write_text("from twisted.scripts.twistd import run\nrun()")
     words = ("twistd", "--reactor", reactor, "--pidfile=", "-ny", "work.tac")
 
@@ -90,7 +90,7 @@ def test_a_service_runs_in_one_process(cluster, reactor):
 @pytest.mark.parametrize("more", ["", "; await client.close()"], ids=["as printed", "closing"])
 def test_a_crawl_ends_when_its_lock_is_broken(cluster, more):
     [node] = cluster.start(1, "--inmem")
-    recipe = example("recipes.md", "class LockPipeline").replace("self.lock.release()", f"self.lock.release(){more}")
+    recipe = example("application-servers.md", "class LockPipeline").replace("self.lock.release()", f"self.lock.release(){more}")
     (cluster.folder / "spiders.py").write_text(recipe + SPIDER)
     (cluster.folder / "crawl_settings.py").write_text(SETTINGS)
     (cluster.folder / "scrapy.cfg").write_text("[settings]\ndefault = crawl_settings\n")
