@@ -1,4 +1,4 @@
-"""Runs the examples of docs/client.md, and checks its tables."""
+"""Runs the examples of docs/client.md and docs/locks.md, and checks the names in the client's pages."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import hraft
 from hraft.client.client import Client
 from hraft.kv.commands import Set
 from tests.client.client_cases import ClientTestCase
-from tests.support.client_examples import examples, no_usage_warnings  # noqa: F401
+from tests.support.client_examples import DOCS, RECIPE_PAGES, examples, no_usage_warnings  # noqa: F401
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "client.md"
 EXAMPLES = [*examples(PAGE.name), *examples("locks.md"), *examples("jobs.md")]
@@ -44,9 +44,10 @@ class PageTests(ClientTestCase):
 
     def test_every_name_of_the_page(self) -> None:
         text = PAGE.read_text("utf-8")
-        names = set(re.findall(r"\bclient\.(\w+)\(", text))
+        topics = "".join((DOCS / page).read_text("utf-8") for page in RECIPE_PAGES)
+        names = set(re.findall(r"\bclient\.(\w+)\(", text + topics))
         self.assertIn("increment", names)
         self.assertEqual(set(), names - set(dir(Client)))
-        errors = set(re.findall(r"\w+", " ".join(re.findall(r"^\| (`.*?) \|", text, re.MULTILINE))))
+        errors = set(re.findall(r"\w+", " ".join(re.findall(r"^\| (`[A-Z].*?) \|", text, re.MULTILINE))))
         self.assertIn("Refused", errors)
         self.assertEqual(set(), errors - set(hraft.__all__))
