@@ -1,4 +1,4 @@
-"""A user prunes the wrong prefix. The commands of docs/recovery.md find out who did it, and bring the keys back."""
+"""A user prunes the wrong prefix. The commands of docs/history.md find out who did it, and bring the keys back."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ SETTINGS = {
 
 
 def steps() -> list[str]:
-    section = (ROOT / "docs" / "recovery.md").read_text("utf-8").partition("## Undoing a wrong change")[2].partition("\n## ")[0]
-    return re.findall(r"^    (hraft .*)", section, re.MULTILINE)
+    page = (ROOT / "docs" / "history.md").read_text("utf-8")
+    return re.findall(r"^    (hraft .*)", page, re.MULTILINE)
 
 
 @needs_program("bash")

@@ -22,6 +22,7 @@ from tests.support.upgrades import replace
 
 README = "examples/shop/README.md"
 DEPLOYING = "docs/deploying.md"
+HISTORY = "docs/history.md"
 RECOVERY = "docs/recovery.md"
 SECURITY = "docs/security.md"
 #: The data directory in the commands of the manual.
@@ -133,11 +134,11 @@ def undo_invalid_price(shop: Deployment, customers: Customers) -> None:
     customers.wait_for_more_orders()
     checks.wait_for_settings_and_flags(shop, PRICE_CENTS, has_discount=False)
 
-    listing = documented(RECOVERY, "hraft history --prefix").splitlines()[0]
+    listing = documented(HISTORY, "hraft history --prefix").splitlines()[0]
     newest = shop.as_web(listing).splitlines()[0]
     revision, _, user, key, old, new = newest.split("\t")
     assert ("web", "web/settings/price_cents", str(PRICE_CENTS), "free") == (user, key, old, new)
-    shop.as_web(documented(RECOVERY, "hraft undo", {"web/settings/colour": key, "4712": revision}))
+    shop.as_web(documented(HISTORY, "hraft undo", {"web/settings/colour": key, "4712": revision}))
     assert str(PRICE_CENTS) == shop.as_web("hraft get web/settings/price_cents").strip()
 
 
@@ -146,7 +147,7 @@ def import_settings_from_backup(shop: Deployment, customers: Customers) -> None:
     shop.as_admin(documented(DEPLOYING, "hraft backup"))
     shop.as_web(documented(README, "price_cents 900"))
     customers.wait_for_more_orders()
-    shop.as_web(documented(RECOVERY, "before.json"))
+    shop.as_web(documented(HISTORY, "before.json"))
 
 
 def rotate_token(shop: Deployment) -> None:
