@@ -105,9 +105,7 @@ def test_no_row_is_of_the_past() -> None:
     texts = [sentence(node) for _, node in sources() if isinstance(node, ast.Constant | ast.JoinedStr)]
     everything = "\n".join(text.replace(GAP, "....") for text in texts)
     ours = [phrase for phrase in PHRASES if not re.fullmatch("[a-z_]+", phrase)]
-    ours += phrases(
-        (ROOT / "docs" / "security.md").read_text("utf-8").partition("### When it does not work")[2].partition("\n## ")[0]
-    )
+    ours += phrases((ROOT / "docs" / "tls.md").read_text("utf-8"))
     #: Messages of the operating system, Twisted and the hraft command.
     others = {
         "cannot listen on ...: Address already in use",

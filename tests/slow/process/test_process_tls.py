@@ -1,4 +1,4 @@
-"""Real nodes with TLS between nodes and for clients, with certificates as in docs/security.md."""
+"""Real nodes with TLS between nodes and for clients, with certificates as in docs/tls.md."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.client_threads import in_thread
 from tests.support.paths import ROOT
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster, wait_until
 
-PAGE = ROOT / "docs" / "security.md"
+PAGE = ROOT / "docs" / "tls.md"
 
 
 @pytest.fixture
