@@ -1,4 +1,4 @@
-"""The steps of docs/security.md change all secrets of the cluster of docs/deploying.md, while clients of all kinds write.
+"""The steps of docs/secrets.md change all secrets of the cluster of docs/deploying.md, while clients of all kinds write.
 
 Each machine is a directory. `ssh`, `scp` and `systemctl reload` are shell functions that work on these.
 """
@@ -92,7 +92,7 @@ class Deployment:
 
     def step(self, commands):
         """Run commands in the shell that the page prepares. Unlike with `bash -e` alone, a failure before `&&` counts."""
-        [beginning] = blocks_of("security.md", "Changing secrets")
+        [beginning] = blocks_of("secrets.md", "Changing secrets")
         beginning = beginning.replace("n0.example:11000", self.nodes[0].http_address)
         self.run(beginning + commands.replace(" && ", "; "))
         self.trust()
@@ -162,7 +162,7 @@ def test_all_secrets_change_and_no_call_fails(deployment):
         deployment.start_client(sys.executable, str(Path(__file__).with_name("secret_writers.py"))),
         deployment.start_client(*hraft, "lock", "web/lock", "--", "cat"),
     ]
-    steps = [block for heading in SECTIONS for block in blocks_of("security.md", heading)]
+    steps = [block for heading in SECTIONS for block in blocks_of("secrets.md", heading)]
     watch = deployment.start_client(*hraft, "watch", "web/curl", "--since", "0", "--count", str(len(steps) + 1))
     deployment.wait_for_writes(running)
     wait_until(

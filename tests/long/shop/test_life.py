@@ -24,7 +24,7 @@ README = "examples/shop/README.md"
 DEPLOYING = "docs/deploying.md"
 HISTORY = "docs/history.md"
 RECOVERY = "docs/recovery.md"
-SECURITY = "docs/security.md"
+SECRETS = "docs/secrets.md"
 #: The data directory in the commands of the manual.
 DATA = "/var/lib/hraft/main"
 FIRST_PRICE_CENTS = 1200
@@ -153,9 +153,9 @@ def import_settings_from_backup(shop: Deployment, customers: Customers) -> None:
 def rotate_token(shop: Deployment) -> None:
     old_login = {"Authorization": f"Bearer {shop.web_token.read_text().strip()}"}
     shutil.copy(shop.web_token, shop.folder / "old-web.token")
-    shop.as_admin(documented(SECURITY, "hraft users token web > web.token").splitlines()[-1])
+    shop.as_admin(documented(SECRETS, "hraft users token web > web.token").splitlines()[-1])
     shop.send_token()
-    shop.as_admin(documented(SECURITY, "--revoke-file old-web.token"))
+    shop.as_admin(documented(SECRETS, "--revoke-file old-web.token"))
     wait_until(
         lambda: all(node.ask("GET", "/v1/kv/web/orders/1", headers=old_login).status == 401 for node in shop.nodes),
         "all nodes reject the old token",
