@@ -539,8 +539,10 @@ def _new_password(session: Session, name: str, password_file: str | None) -> byt
 
 
 def _print_access(session: Session, user: User, was_admin: bool = False) -> None:
-    """Print a user's access to stderr, in the words of `hraft users list`. Warn if the access may not be what was meant."""
+    """Print a user's access to stderr. Warn if the access may not be what was meant."""
     name, role, keys, *_ = _row(_document(user))
+    if user.rules:  # The list of users has an asterisk after each prefix, which would be a mistake in --read or --write.
+        keys = ", ".join(f"{rule.access} '{shown(rule.prefix)}'" for rule in user.rules)
     access = f"{name} has the role {role}; keys: {keys}"
     prefixes = [shown(rule.prefix) for rule in user.rules or ()]
     if was_admin:

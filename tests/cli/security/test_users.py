@@ -380,16 +380,16 @@ def test_passwords_that_are_hard_to_type(file: str, password: str, reason: str, 
 def test_the_resulting_access_is_printed_with_a_warning_if_it_may_be_a_slip(file, is_in_file):
     client = SiteClient(SharedUsers())
     for line, access, warning in (
-        ("add ann --role write --write web/ --no-password", "write; keys: write web/*", None),
-        ("change ann --role read", "read; keys: read web/*", None),
-        ("change ann --role write", "write; keys: read web/*", None),
+        ("add ann --role write --write web/ --no-password", "write; keys: write 'web/'", None),
+        ("change ann --role read", "read; keys: read 'web/'", None),
+        ("change ann --role write", "write; keys: read 'web/'", None),
         ("change ann --role admin", "admin; keys: all", None),
         ("change ann --role write", "write; keys: all", "former admin"),
         ("change ann --role admin", "admin; keys: all", None),
         ("change ann --role write --all-keys", "write; keys: all", None),
-        ("change ann --role read --read=", "read; keys: read *", "all keys"),
-        ("change ann --role write --write web", "write; keys: write web*", "did you mean web/?"),
-        ("change ann --role write --write web/*", "write; keys: write web/**", "not a wildcard"),
+        ("change ann --role read --read=", "read; keys: read ''", "all keys"),
+        ("change ann --role write --write web", "write; keys: write 'web'", "did you mean web/?"),
+        ("change ann --role write --write web/*", "write; keys: write 'web/*'", "not a wildcard"),
     ):
         verb, *words = line.split()
         result, printed = ask(client, "users", verb, *([file] if is_in_file else []), *words)
