@@ -10,6 +10,7 @@ _ROLES: Final = "the roles are read, write and admin; limit users to keys with `
 _REFLECTION: Final = "give the client the .proto files of etcd"
 #: For each unsupported call: its gRPC name, its path in the JSON gateway (or None), and the advice for the error message.
 MISSING_CALLS: Final = (
+    ("KV/RangeStream", None, "use KV/Range, and read a large range in parts with a limit"),
     ("Cluster/MemberAdd", "cluster/member/add", "start the new node with --join"),
     ("Cluster/MemberUpdate", "cluster/member/update", "restart the member with its new --raddr-adv"),
     ("Maintenance/Snapshot", "maintenance/snapshot", "use `hraft backup`"),
