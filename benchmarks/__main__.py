@@ -1,4 +1,4 @@
-"""`python -m benchmarks --help`: a command for each measurement in docs/performance.md, and the endurance run."""
+"""`python -m benchmarks --help`: a command for each measurement in README.md and docs/performance.md, and an endurance run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`python -m benchmarks endurance`: clients that stay connected to three real nodes, while nodes fail (docs/testing.md).
+"""`python -m benchmarks endurance`: clients that stay connected to three real nodes during failures (docs/internals/testing.md).
 
 | file | job |
 | --- | --- |
