@@ -44,48 +44,61 @@ markdown_extensions:
   - toc:
       permalink: true
 nav:
-  - Guide:
-      - When to use hraft: index.md
+  - Start:
+      - Overview: index.md
       - Tutorial: tutorial.md
       - Concepts: concepts.md
+  - Use:
       - Python client: client.md
-      - Recipes: recipes.md
+      - Locks: locks.md
+      - Jobs: jobs.md
+      - Elections and service discovery: elections.md
+      - Settings: settings.md
+      - Feature flags: flags.md
+      - History and undo: history.md
       - The hraft command: command-line.md
       - With curl: curl.md
       - Testing your program: simulation.md
       - Embedding: embedding.md
-      - Deploying: deploying.md
-      - Learning Raft: raft.md
-      - Writing your own Raft: lab.md
-  - Operations:
-      - Running a node: operating.md
-      - Members: membership.md
-      - Backups and recovery: recovery.md
-      - Upgrading: upgrading.md
-      - Security: security.md
-      - Dashboard: dashboard.md
-  - With other programs:
+  - Integrate:
       - Application servers: application-servers.md
-      - OpenFeature, Celery and rate limits: libraries.md
-      - Proxies: proxies.md
-      - Containers and Kubernetes: kubernetes.md
+      - Schedulers: libraries.md
+      - Rate limits: rate-limits.md
       - etcd clients: etcd.md
       - Patroni: patroni.md
-  - Reference:
+  - Operate:
+      - Deploying: deploying.md
+      - Containers and Kubernetes: kubernetes.md
+      - Proxies: proxies.md
+      - Running a node: operating.md
+      - Capacity: capacity.md
+      - Members: membership.md
+      - Backups: backups.md
+      - Recovery: recovery.md
+      - Damaged files: damaged-files.md
+      - Split brain: split-brain.md
+      - Upgrading: upgrading.md
+      - Users and security: security.md
+      - TLS: tls.md
+      - Changing secrets: secrets.md
+      - Dashboard: dashboard.md
+  - Look up:
+      - Errors and alarms: errors.md
+      - Limits: limits.md
       - Classes and methods: api.md
       - Clients in detail: reference.md
-      - Settings: settings.md
       - Commands: commands.md
       - Options and variables: options.md
       - HTTP API: http-api.md
-      - Errors and alarms: errors.md
-      - Split brain in detail: split-brain.md
       - Metrics: metrics.md
       - Performance: performance.md
-  - Contributing:
-      - Architecture: architecture.md
-      - Deviations from Raft: raft-deviations.md
-      - Files on disk: disk-format.md
-      - Peer protocol: wire-format.md
-      - Testing: testing.md
-      - Private names of libraries: private-names.md
+  - Learn Raft:
+      - Learning Raft: raft.md
+      - Writing your own Raft: lab.md
+  - Contribute:
+      - Architecture: internals/architecture.md
+      - Raft's rules in the code: internals/raft-rules.md
+      - Deviations from Raft: internals/raft-deviations.md
+      - Files on disk: internals/disk-format.md
+      - Peer protocol: internals/wire-format.md
+      - Testing: internals/testing.md
