@@ -1,4 +1,4 @@
-"""The history of recent changes, which watchers receive.
+"""The watch history: the recent changes, which watchers receive.
 
 The history is part of the replicated state and of snapshots, so it is the same on all nodes and after a restart. Its size is
 limited. The oldest changes are removed first, always whole revisions.

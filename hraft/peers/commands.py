@@ -1,4 +1,4 @@
-"""The AMP commands between nodes, and their errors (docs/wire-format.md).
+"""The AMP commands between nodes, and their errors (docs/internals/wire-format.md).
 
 The responder of `Hello` is in `hraft.peers.listener`, and the others are in `hraft.peers.connection`.
 

@@ -1,4 +1,4 @@
-"""The wire format between nodes: how structs and Raft messages are encoded in AMP boxes (docs/wire-format.md).
+"""The wire format between nodes: how structs and Raft messages are encoded in AMP boxes (docs/internals/wire-format.md).
 
 A box is one AMP message, a dict of byte keys and byte values. The encoding of a struct is derived from the names and types of its
 fields, so this module does not have to declare each message again.

@@ -1,6 +1,6 @@
 """`python -m hraft.simulation`: run simulations from seeds, and shrink a failing simulation to a smaller one.
 
-The code calls one simulation run a "world". docs/testing.md#simulated-worlds has examples.
+The code calls one simulation run a "world". docs/internals/testing.md#simulated-worlds has examples.
 """
 
 from __future__ import annotations

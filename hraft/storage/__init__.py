@@ -1,1 +1,1 @@
-"""The storage of a node: the log, snapshots and the data directory (docs/disk-format.md)."""
+"""The storage of a node: the log, snapshots and the data directory (docs/internals/disk-format.md)."""

@@ -1,6 +1,6 @@
 """Write backups to a file, or to a directory that keeps the newest ones.
 
-A backup has the format of a snapshot file (docs/disk-format.md).
+A backup has the format of a snapshot file (docs/internals/disk-format.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The file commit.json, which records the id of a log entry that is known to be committed (docs/disk-format.md).
+"""The file commit.json, which records the id of a log entry that is known to be committed (docs/internals/disk-format.md).
 
 The file is not synced, so writing it is cheap. It only ever refers to an entry that is durable in this node's log, and a damaged
 file is ignored. So a crash or a damaged disk can make the file useless, but not harmful.

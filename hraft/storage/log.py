@@ -1,4 +1,4 @@
-"""The log on disk: encoding batches, reading segments at startup and appending to them (docs/disk-format.md).
+"""The log on disk: encoding batches, reading segments at startup and appending to them (docs/internals/disk-format.md).
 
 A batch is the data of one save. It is written with one write and one fdatasync. The log consists of segment files, each of which
 holds a sequence of batches.
@@ -537,7 +537,7 @@ class Journal:
         raise StorageFull(f"{file.path}: the disk is full: {error}; free disk space, and the write is repeated") from error
 
     def _pad(self, file: File, end: int) -> None:
-        """Preallocate space after `end` for later batches, if the disk has room (see "Padding" in docs/disk-format.md)."""
+        """Preallocate space after `end` for later batches, if the disk has room ("Padding" in docs/internals/disk-format.md)."""
         self._allocated = end
         try:
             write_all(file, end, self._padding)

@@ -1,4 +1,4 @@
-"""The file log-end.json, which records how far the log has reached (docs/disk-format.md).
+"""The file log-end.json, which records how far the log has reached (docs/internals/disk-format.md).
 
 A starting node uses the file to detect that the end of its log is missing. The log alone cannot show that: it still looks valid
 if its newest segment file was deleted, or was replaced with an older copy.

@@ -1,4 +1,4 @@
-"""Snapshot files: their format, and the directory that contains them (docs/disk-format.md).
+"""Snapshot files: their format, and the directory that contains them (docs/internals/disk-format.md).
 
 A snapshot is written to a temporary file, which is fsynced and then renamed. Finally the directory is fsynced. So a file gets its
 final name only when it is complete. Disk errors raise StorageFailed or OSError.

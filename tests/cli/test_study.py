@@ -125,7 +125,7 @@ def test_a_play_without_a_rule_ends_at_the_harm_or_says_that_there_was_none():
 
 
 def test_the_functions_for_the_rules_of_figure_2_exist():
-    names = re.findall(r"`(\w+\.[\w.]+)`", PAGE.partition("## The rules")[2].partition("\n## ")[0])
+    names = re.findall(r"`(\w+\.[\w.]+)`", (ROOT / "docs" / "internals" / "raft-rules.md").read_text("utf-8"))
     assert len(names) > 20
     assert all(callable(resolve_name(f"hraft.raft.{name}")) for name in names)
 

@@ -33,8 +33,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_every_page_is_there(site: Path) -> None:
     """A page that is missing in the navigation is a warning; this checks that these warnings are enabled."""
-    pages = {path.stem for path in (ROOT / "docs").glob("*.md")}
-    assert pages <= {path.stem for path in site.glob("*.html")}
+    pages = {path.stem for path in (ROOT / "docs").rglob("*.md")}
+    assert pages <= {path.stem for path in site.rglob("*.html")}
     assert len(pages) > 15
 
 

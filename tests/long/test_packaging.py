@@ -116,7 +116,8 @@ def test_wheel_holds_what_it_should(wheel: Path) -> None:
     expected = {*files_below(ROOT / "hraft"), "twisted/plugins/hraft_plugin.py"}
     shared = f"hraft-{hraft.__version__}.data/data/share"
     expected |= {f"{shared}/man/man1/{name}" for name in ("hraft.1", "twist-hraft.1")}
-    expected |= {f"{shared}/doc/hraft/{page.name}" for page in (ROOT / "CHANGELOG.md", *(ROOT / "docs").glob("*.md"))}
+    pages = [path.relative_to(ROOT / "docs").as_posix() for path in (ROOT / "docs").rglob("*") if path.suffix in (".md", ".png")]
+    expected |= {f"{shared}/doc/hraft/{page}" for page in ("CHANGELOG.md", *pages)}
     assert "hraft/py.typed" in expected
     assert expected == {name for name in names if ".dist-info/" not in name}
     assert f"hraft-{hraft.__version__}-" in wheel.name

@@ -14,7 +14,7 @@ from tests.support.fake_network import Connection, Host, PeersTestCase, connect_
 
 
 class ForwardReadIndex(amp.Command):
-    """The command as it follows from docs/wire-format.md."""
+    """The command as it follows from docs/internals/wire-format.md."""
 
     response = [(b"read_index", amp.Integer())]
     errors = {LookupError: b"ReadFailed"}

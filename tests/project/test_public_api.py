@@ -86,7 +86,7 @@ def test_the_reference_has_the_types_of_parameters() -> None:
 
 def test_examples_use_only_the_public_api() -> None:
     """What users copy keeps working when private modules move."""
-    for page in (*DOCS.glob("*.md"), ROOT / "README.md"):
+    for page in (*DOCS.rglob("*.md"), ROOT / "README.md"):
         for example in re.findall(r"```python\n(.*?)```", page.read_text("utf-8"), re.DOTALL):
             modules = set(re.findall(r"^\s*(?:from|import) (hraft[\w.]*)", example, re.MULTILINE))
             assert modules <= {"hraft", "hraft.testing", "hraft.contrib.limits", "hraft.contrib.openfeature"}, page.name

@@ -169,7 +169,8 @@ def links(path: Path) -> Iterator[tuple[Path, str]]:
 
 def test_links_lead_to_headings() -> None:
     """Those in README.md and docs/, and those in messages and comments of programs, also of earlier releases."""
-    pages = chain(ROOT.glob("*.md"), (ROOT / "docs").glob("*.md"), [ROOT / "tests" / "releases" / "links.txt"])
+    patterns = "*.md", "docs/**/*.md", "benchmarks/*.md", "examples/*/*.md", "tests/releases/links.txt"
+    pages = chain.from_iterable(map(ROOT.glob, patterns))
     programs = chain.from_iterable((ROOT / folder).rglob("*.[py]*") for folder in ("hraft", "tests", "benchmarks", "docs"))
     dead = [
         f"{path.relative_to(ROOT)}: {target.name}#{anchor}"

@@ -194,7 +194,7 @@ class IdentityTests(TestCase):
         return disk.contents()["node/node.json"]
 
     def test_the_identity_has_the_documented_bytes(self) -> None:
-        """The bytes of docs/disk-format.md, so that no change of the code changes the format unnoticed."""
+        """The bytes of docs/internals/disk-format.md, so that no change of the code changes the format unnoticed."""
         self.assertEqual(b'{"format":1,"cluster_id":"cluster-a","node_id":"node\\"0","crc":"f7133038"}\n', self.file())
 
     @pytest.mark.scenario("D8", "D21")

@@ -357,7 +357,7 @@ class SizeTests(TestCase):
 
 class FormatTests(TestCase):
     def test_batches_have_the_documented_bytes(self) -> None:
-        """The bytes of docs/disk-format.md, so that no change of the code changes the format unnoticed."""
+        """The bytes of docs/internals/disk-format.md, so that no change of the code changes the format unnoticed."""
         command = new_entry(4711, 7, EntryKind.COMMAND, b'{"op":"set","key":"foo","value":"bar"}')
         given = (command, new_entry(4712, 7, EntryKind.NOOP))
         batch = encode_batch(812, HardState(7, "node1"), None, given)

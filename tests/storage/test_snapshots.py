@@ -222,7 +222,7 @@ class SizeTests(TestCase):
         self.assertEqual(3, len(syncs))
 
     def test_snapshots_have_the_documented_bytes(self) -> None:
-        """The bytes of docs/disk-format.md, so that no change of the code changes the format unnoticed."""
+        """The bytes of docs/internals/disk-format.md, so that no change of the code changes the format unnoticed."""
         self.assertEqual(
             b'{"format":1,"cluster_id":"cluster-a","index":8,"term":1,"configuration":'
             b'{"voters":{"n1":"h:1","n2":"h:2"},"learners":{"n3":"h:3"},"removed":["n0"]}}\n'

@@ -1,7 +1,7 @@
 """Reads a data directory that may be damaged, and diagnoses the damage.
 
 This module reads the snapshots and the valid part of the log. It changes nothing on disk, except that `held` can create the lock
-file. The section "What a start does" in docs/disk-format.md describes how a starting node handles the same damage.
+file. The section "What a start does" in docs/internals/disk-format.md describes how a starting node handles the same damage.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Checks before an import whether the store's change history can hold all its changes. Undoing the import needs them."""
+"""Checks before an import whether the watch history can hold all its changes. Undoing the import needs them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from hraft.kv.history import EVENT_BYTES
 
 
 class HistoryBudget:
-    """Warns if an import's changes exceed the limits of the store's history. Sizes are counted as in `hraft.kv.history`."""
+    """Warns if an import's changes exceed the limits of the watch history. Sizes are counted as in `hraft.kv.history`."""
 
     def __init__(self, warn: Warn) -> None:
         self.is_exceeded = False
@@ -22,7 +22,7 @@ class HistoryBudget:
         self._limits = limits.DEFAULTS
 
     def check(self, values: Mapping[bytes, bytes], deletions: Sequence[bytes], stored: Sequence[KeyValue]) -> None:
-        """Warn if writing the changed `values` and deleting `deletions` would overflow the history.
+        """Warn if writing the changed `values` and deleting `deletions` would overflow the watch history.
 
         `stored` must contain the current record of each of these keys that exists. It may contain other keys as well.
         """
@@ -32,7 +32,7 @@ class HistoryBudget:
         self._check_sizes(sizes)
 
     async def read_and_check(self, client: Client, values: Mapping[bytes, bytes]) -> None:
-        """Warn if writing `values` would overflow the history. This is for an import that deletes no keys.
+        """Warn if writing `values` would overflow the watch history. This is for an import that deletes no keys.
 
         Old values count towards the history's size. They are read from the store only if the largest possible ones would not fit.
         """

@@ -1,4 +1,4 @@
-"""Encodes and decodes the cache file of `mirror(cache=...)`. docs/disk-format.md describes the format."""
+"""Encodes and decodes the cache file of `mirror(cache=...)`. docs/internals/disk-format.md describes the format."""
 
 from __future__ import annotations
 

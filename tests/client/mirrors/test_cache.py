@@ -420,7 +420,7 @@ class FormatTests(CacheTestCase):
         self.assertEqual(SAMPLE.read_bytes(), cache_format.join(header, cache_format.encode_pairs(reversed(self.PAIRS))))
 
     def test_the_page_shows_the_sample(self):
-        page = (ROOT / "docs" / "disk-format.md").read_text("utf-8")
+        page = (ROOT / "docs" / "internals" / "disk-format.md").read_text("utf-8")
         self.assertEqual([], [line for line in SAMPLE.read_text("utf-8").splitlines() if line not in page])
 
     def test_each_cut_and_each_changed_byte_is_detected(self):

@@ -29,7 +29,7 @@ def test_names_are_synced(cluster: ProcessCluster, tmp_path: Path) -> None:
     node.terminate()
     wait_until(lambda: "exited" in record.read_text() or "killed" in record.read_text(), "strace has ended")
     calls = [call for call in recorded_calls(record) if any(path.startswith(str(tmp_path)) for path in call.paths)]
-    # The file with the last committed index may be lost, and is never synced (docs/disk-format.md).
+    # The file with the last committed index may be lost, and is never synced (docs/internals/disk-format.md).
     calls = [call for call in calls if not any(Path(path).name.startswith("commit.json") for path in call.paths)]
     named = [(number, Path(path)) for number, call in enumerate(calls) for path in new_names(call)]
     unsynced = [str(path) for number, path in named if not is_synced(calls[number + 1 :], str(path.parent))]

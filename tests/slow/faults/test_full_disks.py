@@ -16,7 +16,7 @@ from tests.support.processes import ProcessCluster, wait_until
 pytestmark = needs_tmpfs
 
 DISK_BYTES = 4 * 1024 * 1024
-#: More than the preallocated space of a segment (docs/disk-format.md, "Padding").
+#: More than the preallocated space of a segment (docs/internals/disk-format.md, "Padding").
 BIG = "x" * 700_000
 #: The disk is smaller than the default reserve.
 NO_RESERVE = ("--disk-reserve-mib", "0")

@@ -1,4 +1,4 @@
-"""The example of docs/wire-format.md: Twisted's own AMP client calls a real node."""
+"""The example of docs/internals/wire-format.md: Twisted's own AMP client calls a real node."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from twisted.protocols import amp
 
 from tests.support.paths import ROOT
 
-PAGE = ROOT / "docs" / "wire-format.md"
+PAGE = ROOT / "docs" / "internals" / "wire-format.md"
 [EXAMPLE] = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
 
 

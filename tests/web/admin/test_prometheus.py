@@ -217,7 +217,7 @@ class DeployTests(WireTestCase):
         """Each expression can be true, each alert says how bad it is, and what it means is in the runbook."""
         rules = yaml.safe_load((ROOT / "hraft" / "deploy" / "prometheus-alerts.yml").read_text("utf-8"))
         headings = set()
-        for page in (ROOT / "docs").glob("*.md"):
+        for page in (ROOT / "docs").rglob("*.md"):
             for title in re.findall(r"^#+ (.+)$", page.read_text("utf-8"), re.MULTILINE):
                 headings.add((f"docs/{page.name}", re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")))
         alerts = [rule for group in rules["groups"] for rule in group["rules"]]
