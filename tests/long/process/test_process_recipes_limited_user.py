@@ -29,7 +29,7 @@ asyncio.run(main())
 """
 #: A text that identifies each recipe, and code that uses the recipe.
 USES = {
-    "FastAPI(": """
+    "app.state.settings": """
 import asyncio
 async def main():
     async with lifespan(app):
@@ -41,7 +41,7 @@ asyncio.run(main())
     "def bill": WITH_CLIENT.format("bill(client, work) is None"),
     "def run_daily": WITH_CLIENT.format("run_daily(client, 'backup', datetime.datetime(2027, 3, 1), work)"),
     "def run_unless_busy": WITH_CLIENT.format("run_unless_busy(client, 'web/locks/sync', work)"),
-    "def is_allowed": WITH_CLIENT.format("is_allowed(client, 'bob', 1)"),
+    "def is_allowed": WITH_CLIENT.format("is_allowed(client, 'ann', 1)"),
     "class LockPipeline": """
 from types import SimpleNamespace
 from twisted.internet.task import react
@@ -95,7 +95,8 @@ def test_each_function_for_a_client_has_a_use():
 def test_the_recipes_work_without_a_warning(deployed):
     shell(deployed, "hraft put web/settings/page_size 30; hraft put web/flags/checkout on")
     for text, use in USES.items():
-        (deployed.folder / "recipe.py").write_text(recipe(text) + use)
+        definitions = recipe(text).partition("if __name__")[0]
+        (deployed.folder / "recipe.py").write_text(definitions + use)
         with Program(deployed, "recipe", "recipe") as program:
             assert (0, "") == (program.process.wait(PATIENCE_SECONDS), program.log()), text
 

@@ -1,0 +1,31 @@
+"""The first example of each topic page prints the output that the page shows."""
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.client_examples import DOCS, examples
+from tests.support.processes import PATIENCE_SECONDS
+from tests.support.requirements import needs_library, needs_posix
+
+FLAGS = pytest.param("flags.md", marks=needs_library("openfeature", "openfeature"))
+SHELL_FUNCTIONS = [f'python() {{ "{sys.executable}" "$@"; }}', 'hraft() { python -m hraft "$@"; }']
+
+
+@needs_posix
+@pytest.mark.parametrize("page", ["locks.md", "jobs.md", "elections.md", "settings.md", FLAGS, "rate-limits.md"])
+def test_the_first_example_prints_what_the_page_shows(hraft_node, tmp_path, page):
+    text = (DOCS / page).read_text("utf-8")
+    [file_name] = re.findall(r"save this as `(.*?)`", text)
+    (tmp_path / file_name).write_text(examples(page)[0])
+    [session] = re.findall(r"```console\n(.*?)```", text, re.DOTALL)
+    commands = [line.removeprefix("$ ") for line in session.splitlines() if line.startswith("$ ")]
+    output = [line for line in session.splitlines() if not line.startswith("$ ")]
+
+    script = "\n".join([*SHELL_FUNCTIONS, *commands])
+    done = subprocess.run(["sh", "-ec", script], cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
+
+    assert (0, "") == (done.returncode, done.stderr)
+    assert output == done.stdout.splitlines()
