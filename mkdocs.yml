@@ -54,6 +54,7 @@ nav:
       - Jobs: jobs.md
       - Elections and service discovery: elections.md
       - Settings: settings.md
+      - Importing files: import.md
       - Feature flags: flags.md
       - History and undo: history.md
       - The hraft command: command-line.md

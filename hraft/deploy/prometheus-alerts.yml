@@ -182,7 +182,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "cluster {{ $labels.cluster }}: {{ $labels.instance }} uses more than 90 % of its open files"
-          runbook: docs/operating.md#open-files
+          runbook: docs/capacity.md#open-files
       - alert: HraftConnectionsRunOut
         expr: >-
           hraft_http_connections / hraft_http_connections_limit >= 0.6
@@ -192,7 +192,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "cluster {{ $labels.cluster }}: {{ $labels.instance }} lacks the connections for the clients of a failed node"
-          runbook: docs/operating.md#many-programs
+          runbook: docs/capacity.md#many-programs
       - alert: HraftCertificateEnds
         expr: hraft_certificate_expires_timestamp_seconds - time() < 14 * 24 * 3600
         for: 10m

@@ -249,7 +249,7 @@ class JoinClient:
             groups = [f"one at {', '.join(map(str, each))}" for each in targets.values()]
             reason = (
                 f"the addresses in --join lead to {len(targets)} clusters, {' and '.join(groups)}; this node joins none of them "
-                "until you correct --join, or stop all clusters but one: docs/recovery.md#two-clusters"
+                "until you correct --join, or stop all clusters but one: docs/split-brain.md"
             )
             self._answers.update({str(target): reason for each in targets.values() for target in each})
             raise _TemporaryError(reason)

@@ -154,13 +154,13 @@ class NodeCertificates:
         if self._raft is None and settings.user_file is not None:
             _log.warn(
                 "--auth protects only HTTP: anyone who can connect to --raddr {raddr}, including all users of this machine, "
-                "can read and change all data and the members; start all nodes with --raft-secret FILE (docs/security.md)",
+                "can read and change all data and the members; start all nodes with --raft-secret FILE (docs/tls.md)",
                 raddr=str(settings.raft_listening),
             )
         if ports:
             _log.warn(
                 "traffic on {ports} is not encrypted: it can be read and modified on the network; create certificates with "
-                "`hraft certs` and pass {options} (docs/security.md)",
+                "`hraft certs` and pass {options} (docs/tls.md)",
                 ports=" and ".join(ports),
                 options=" and ".join(options),
             )

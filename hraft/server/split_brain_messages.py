@@ -9,7 +9,7 @@ from hraft.cluster_identity import ClusterClaim
 from hraft.node.health import RESTART_WARNING
 from hraft.server.split_brain_rule import Action, action_after_restart, is_in_use, is_related
 
-MANUAL: Final = "docs/recovery.md#two-clusters"
+MANUAL: Final = "docs/split-brain.md"
 
 
 def pause_reason(address: str) -> str:

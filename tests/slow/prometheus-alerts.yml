@@ -52,9 +52,9 @@ tests:
         alertname: HraftConnectionsRunOut
         exp_alerts:
           - exp_labels: {cluster: bad, instance: b0, job: hraft, severity: warning}
-            exp_annotations: {summary: "cluster bad: b0 lacks the connections for the clients of a failed node", runbook: docs/operating.md#many-programs}
+            exp_annotations: {summary: "cluster bad: b0 lacks the connections for the clients of a failed node", runbook: docs/capacity.md#many-programs}
           - exp_labels: {cluster: bad, instance: b1, job: hraft, severity: warning}
-            exp_annotations: {summary: "cluster bad: b1 lacks the connections for the clients of a failed node", runbook: docs/operating.md#many-programs}
+            exp_annotations: {summary: "cluster bad: b1 lacks the connections for the clients of a failed node", runbook: docs/capacity.md#many-programs}
       - eval_time: 20m
         alertname: HraftStoreFillsUp
         exp_alerts:

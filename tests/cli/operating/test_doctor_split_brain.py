@@ -73,7 +73,7 @@ def test_keeping_the_original_cluster_needs_a_recovery_after_the_restored_nodes_
     assert steps.index("Stop all nodes of B (n0, n3)") < steps.index("`hraft recover DIR` on each")
     assert "On one with the highest term" in steps, "the present leader may lack writes once all nodes have stopped"
     assert "fencing tokens" in steps
-    assert "docs/recovery.md#two-clusters" in out
+    assert "docs/split-brain.md" in out
 
 
 def test_a_node_that_is_recovered_again_gets_the_addresses_of_both_clusters():
