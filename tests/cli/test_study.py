@@ -49,6 +49,7 @@ def screens(monkeypatch, capsys, lines, without=None, is_typed=False):
 
 
 PAGE = (ROOT / "docs" / "raft.md").read_text("utf-8")
+RULES_PAGE = (ROOT / "docs" / "internals" / "raft-rules.md").read_text("utf-8")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -125,7 +126,7 @@ def test_a_play_without_a_rule_ends_at_the_harm_or_says_that_there_was_none():
 
 
 def test_the_functions_for_the_rules_of_figure_2_exist():
-    names = re.findall(r"`(\w+\.[\w.]+)`", (ROOT / "docs" / "internals" / "raft-rules.md").read_text("utf-8"))
+    names = re.findall(r"`(\w+\.[\w.]+)`", RULES_PAGE)
     assert len(names) > 20
     assert all(callable(resolve_name(f"hraft.raft.{name}")) for name in names)
 
@@ -141,7 +142,7 @@ def test_the_page_quotes_what_its_lessons_print():
 
 def test_the_page_names_each_lesson_and_the_function_of_each_rule():
     assert all(re.search(rf"hraft study {name}\b", PAGE) for name in LESSONS)
-    assert all(f".{rule.name}`" in PAGE for rule in RULES.values())
+    assert all(f".{rule.name}`" in RULES_PAGE for rule in RULES.values())
 
 
 def test_the_steps_of_the_page_end_with_a_refused_vote():
