@@ -68,12 +68,12 @@ def test_the_steps_for_systemd_let_the_node_write_backups(cluster: ProcessCluste
     etc, backups = cluster.folder / "etc", cluster.folder / "backups"
     configuration = etc / "hraft" / "main.conf"
     configuration.parent.mkdir(parents=True)
-    configuration.write_text("HRAFT_OPTIONS=--quota-mib 400\n")
+    configuration.write_text("HRAFT_OPTIONS=--quota-mib 400\n# A comment.\n")
     steps = first_block("backups.md", "With systemd").replace(" /etc/", " etc/").replace(" -o hraft -g hraft", "")
     shell(cluster, "systemctl() { :; }\n" + re.sub("(?<=[ =])/backups", str(backups), steps))
     assert f"[Service]\nReadWritePaths={backups}\n" == (etc / "systemd/system/hraft@main.service.d/backups.conf").read_text()
 
-    [line] = configuration.read_text().splitlines()
+    line, _ = configuration.read_text().splitlines()
     options = line.removeprefix("HRAFT_OPTIONS=").replace(" 3600", " 1").split()
     [node] = cluster.start(1, *PATIENT, *options)
     node.wait_for_log(f"wrote a backup to {backups}")
