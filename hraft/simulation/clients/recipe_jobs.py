@@ -180,6 +180,8 @@ async def _run_job(program: Program, random: Random, period: int) -> None:
     try:
         with program.wanting(name, run._job.contender):
             async with run as is_mine:
+                if run.period != f"period-{period}":
+                    broken("a job knows its period")
                 if not is_mine:
                     world.marks["a job was done already"] += 1
                     if not successes:

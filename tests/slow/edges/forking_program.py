@@ -85,7 +85,7 @@ def wait_for_log(words):
 
 
 def change_to(number):
-    writer.put("web/page_size", str(number))
+    writer.put("web/settings/page_size", str(number))
     changes.get(timeout=60)
     wait_for_log("has failed")
 
@@ -101,10 +101,10 @@ threading.setprofile(profile)
 sys.stderr = Errors()
 try:
     client, writer = BlockingClient(), BlockingClient()
-    settings = client.mirror("web/", model=Settings, on_change=fail, cache=sys.argv[2])
+    settings = client.mirror("web/settings/", model=Settings, on_change=fail, cache=sys.argv[2])
     assert 7 == settings.value.page_size
     for wrong, reason in (("many", "page_size"), ("13", "unlucky")):
-        writer.put("web/page_size", wrong)
+        writer.put("web/settings/page_size", wrong)
         wait_for_log(reason)
     change_to(8)
     reconnect()

@@ -183,8 +183,8 @@ def test_every_error_reaches_every_client(kind):
     assert error_of(error).code in STATUS
 
 
-#: A node answers its own clients with these, and never another node.
-LOCAL_ERRORS = {errors.TooManyLogins, errors.UpgradeNeeded}
+#: A node raises these for itself or its own clients, and never sends them to another node.
+LOCAL_ERRORS = {errors.AuthMissing, errors.TooManyLogins, errors.UpgradeNeeded}
 
 
 @pytest.mark.parametrize("kind", [kind for kind in errors.REQUEST_ERRORS if kind not in LOCAL_ERRORS])
