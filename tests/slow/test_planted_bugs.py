@@ -59,3 +59,9 @@ def test_the_command_passes_only_if_each_mutation_causes_a_failure(second: Outco
 )
 def test_a_broken_simulator_or_mutation_does_not_count(rule: str, detail: str, counts: bool) -> None:
     assert counts == is_failed_check(rule, detail)
+
+
+def test_the_simulator_often_closes_the_connections_of_a_leader_with_a_lease() -> None:
+    """If only a rare seed found this bug, any change of the random draws could hide the bug from the whole table."""
+    [bug] = [bug for bug in BUGS if bug.rule == "R11"]
+    assert search(bug, range(25)).message == "no leader can be elected while another one has a lease"

@@ -34,6 +34,9 @@ from hraft.storage.storage import Storage
 # --- network --------------------------------------------------------------------------------------
 
 _FLAP_SECONDS = 0.2
+#: A run with one of these kinds of faults also has the fault `reset_connections`, at this mean interval.
+_CLOSING_KINDS = frozenset(("partition", "partial_partition", "flapping"))
+_RESET_INTERVAL_SECONDS = 20.0
 
 
 def partition(world: CheckedWorld, random: Random) -> None:
@@ -108,6 +111,23 @@ def flapping(world: CheckedWorld, random: Random, may_close: bool = True) -> Non
         world.clock.schedule(_FLAP_SECONDS, None, down)
 
     down()
+
+
+def reset_connections(world: CheckedWorld, random: Random) -> None:
+    """Close all connections of the leader for a few ticks, as the restart of a proxy does.
+
+    To the followers, the leader seems to have crashed. But the leader still serves reads by its lease, so they must not vote yet.
+    """
+    leader = world.leader()
+    if leader is None:
+        return
+    links = links_between([leader.node_id], [name for name in world.nodes if name != leader.node_id])
+    # Leave out the links that another fault has cut, because the end of this fault would restore them early.
+    links = [link for link in links if not world.network.is_cut(*link)]
+    if links:
+        seconds = world.shape.timing.tick_seconds * random.uniform(1.0, 4.0)
+        _cut_for(world, links, f"reset of the connections of {leader.node_id}", seconds)
+        world.network.close_connections(links)
 
 
 def failing_links(world: CheckedWorld, random: Random) -> None:
@@ -742,17 +762,18 @@ class FaultInjector:
     def start(self) -> None:
         self._world.busy_share = self._world.shape.busy_share
         slow_jobs(self._world, self._world.shape.job_seconds)
-        for kind in self._world.shape.faults:
-            self._schedule(kind, self._world.stream(f"fault/{kind}"))
+        for kind, mean_interval_seconds in self._world.shape.faults.items():
+            self._repeat(FAULTS[kind], mean_interval_seconds, self._world.stream(f"fault/{kind}"))
+        if _CLOSING_KINDS.intersection(self._world.shape.faults):
+            self._repeat(reset_connections, _RESET_INTERVAL_SECONDS, self._world.stream("fault/reset_connections"))
 
-    def _schedule(self, kind: str, random: Random) -> None:
-        mean_interval_seconds = self._world.shape.faults[kind]
-        self._world.clock.schedule(random.expovariate(1 / mean_interval_seconds), None, self._inject, (kind, random))
+    def _repeat(self, fault: Callable[[CheckedWorld, Random], None], mean_interval_seconds: float, random: Random) -> None:
+        def inject() -> None:
+            if not self._is_over:
+                fault(self._world, random)
+                self._repeat(fault, mean_interval_seconds, random)
 
-    def _inject(self, kind: str, random: Random) -> None:
-        if not self._is_over:
-            FAULTS[kind](self._world, random)
-            self._schedule(kind, random)
+        self._world.clock.schedule(random.expovariate(1 / mean_interval_seconds), None, inject)
 
     def heal(self) -> None:
         """Inject no more faults, end all current ones, and start the nodes that are down."""
