@@ -90,7 +90,7 @@ def _composed(text: str) -> _Composer:
         line = text.count("\n", 0, found.start()) + 1
         raise ValueError(f"line {line}: YAML does not allow the character {found[0]!r}")
     errors: list[Any] = []
-    for loader_class in (yaml.CSafeLoader, yaml.SafeLoader) if yaml.__with_libyaml__ else (yaml.SafeLoader,):
+    for loader_class in (yaml.CSafeLoader, _PythonLoader) if yaml.__with_libyaml__ else (_PythonLoader,):
         try:
             return _Composer(text, loader_class)
         except yaml.MarkedYAMLError as error:
@@ -104,6 +104,18 @@ def _composed(text: str) -> _Composer:
     if (found := re.search(":\xa0", text)) is not None:
         advice += f"; line {text.count(chr(10), 0, found.start()) + 1} has a no-break space after a colon"
     _refuse(last.problem_mark, f"it is not YAML: {problem}{begun}{advice}")
+
+
+class _PythonLoader(yaml.SafeLoader):
+    """PyYAML's pure-Python parser, with an early limit on nested brackets.
+
+    The scanner reads up to 1,024 characters ahead of `_Composer`, and its time grows with the square of the open brackets.
+    """
+
+    def fetch_flow_collection_start(self, token_class: Any) -> None:
+        if self.flow_level >= DEPTH:
+            _refuse(self.get_mark(), "it is nested too deeply")
+        super().fetch_flow_collection_start(token_class)
 
 
 class _Composer:
