@@ -122,7 +122,7 @@ def _store(data: bytes) -> None:
         except FormatUnknown:  # A node stops here.
             break
         same(result, decode_result(encode_result(result)), f"the result of line {index}")
-    _check_snapshot(store)
+    check_snapshot(store)
 
 
 def _snapshot(data: bytes) -> None:
@@ -130,12 +130,12 @@ def _snapshot(data: bytes) -> None:
         store = KeyValueStore(_SMALL, _SIZES).restored(data.split(b"\n"))
     except LogCorrupted:
         return
-    _check_snapshot(store)
+    check_snapshot(store)
     store.apply(2**62, b'{"op":"set","key":"a","value":"b"}')
     expect(store.get(b"a") is not None, "a restored store takes no more writes")
 
 
-def _check_snapshot(store: KeyValueStore) -> None:
+def check_snapshot(store: KeyValueStore) -> None:
     lines = list(store.snapshot())
     expect(not any(b"\n" in line for line in lines), "a line of a snapshot has a newline")
     same(lines, list(store.restored(lines).snapshot()), "the snapshot of what was restored")

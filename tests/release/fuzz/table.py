@@ -6,6 +6,8 @@ from tests.release.fuzz import (
     access_targets,
     client_targets,
     disk_targets,
+    flag_targets,
+    history_targets,
     peer_targets,
     raft_targets,
     store_targets,
@@ -19,6 +21,7 @@ TARGETS: dict[str, Target] = {
     for module in (
         *(disk_targets, store_targets, peer_targets, raft_targets),
         *(web_targets, text_targets, client_targets, access_targets),
+        *(history_targets, flag_targets),
     )
     for target in module.TARGETS
 }

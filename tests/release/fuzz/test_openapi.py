@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, given, settings
 
 from hraft.kv.commands import GrantLease, OpenSession, Set, encode_command
 from hraft.web.openapi import description
+from tests.release.fuzz.history_targets import store_with_journals
 from tests.support.requirements import needs_library
 from tests.support.web_doubles import SiteHarness, WireTestCase
 
@@ -111,6 +112,20 @@ class ConformanceTests(TestCase):
             # Users can only be changed if authentication is on, and only a recorded prefix can be erased.
             understood = {409} if operation.path.startswith(("/v1/user", "/v1/history")) else {200, 201, 404}
             self.assertTrue(statuses & (understood | {200}), f"{operation.label} was never understood: {statuses}")
+
+    def test_recorded_changes_conform_to_the_document(self) -> None:
+        """A generated request rarely names a recorded prefix, so these requests are written by hand."""
+        import requests
+        import schemathesis
+
+        node = _Node()
+        node.served.node.state_machine = store_with_journals()
+        document = msgspec.json.decode(msgspec.json.encode(description(node.served.api.routes)))
+        operations = schemathesis.openapi.from_dict(document)["/v1/history"]
+        for method, prefix, field in (("GET", "", "changes"), ("GET", "b", "journals"), ("DELETE", "a", "prefix")):
+            response = node.ask(requests.Request(method, f"http://h/v1/history?prefix={prefix}").prepare())
+            self.assertTrue(response.json()[field])
+            operations[method].validate_response(response)
 
 
 def _statuses(operation: Any, checks: list[Any]) -> set[int]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import re
 import tracemalloc
+from bisect import bisect_left
 from collections.abc import Iterator
 from functools import cache
 from typing import Any
@@ -16,6 +17,7 @@ from hypothesis import strategies as st
 
 from tests.release.fuzz import target as fuzz_target
 from tests.release.fuzz.__main__ import main
+from tests.release.fuzz.flag_targets import imported_flags
 from tests.release.fuzz.mutation import KINDS_COUNT, POSITIONS_COUNT, WORDS, Edit, Mutator, edited
 from tests.release.fuzz.table import TARGETS
 from tests.release.fuzz.target import Broken, Target
@@ -68,6 +70,12 @@ def test_nothing_but_typed_errors(name: str, traced_memory: None) -> None:
     fed()
 
 
+def test_the_samples_of_flag_files_are_accepted() -> None:
+    """The target allows a refusal, so outdated samples would pass without reaching the checks of the flags."""
+    for sample in samples_of("flag-file"):
+        assert imported_flags(sample)
+
+
 def _raising(*arguments: object) -> Any:
     raise KeyError("planted")
 
@@ -107,6 +115,10 @@ PLANTED: dict[str, tuple[str, Any]] = {
     "addresses": ("hraft.net.addresses.AddressValueError", KeyError),
     "endpoints": ("hraft.net.sockets.BadAddress", KeyError),
     "options": ("hraft.server.options.BadAddress", KeyError),
+    "history": ("hraft.kv.change_search.bisect_right", bisect_left),
+    "journal-snapshot": ("hraft.kv.journals.PrefixJournals.add", lambda *arguments: None),
+    "flag-file": ("hraft.cli.store.key_files.flag_files.quoted", _raising),
+    "flag-value": ("hraft.contrib.flag_values.ParseError", KeyError),
 }
 
 
