@@ -107,14 +107,14 @@ def _composed(text: str) -> _Composer:
 
 
 class _PythonLoader(yaml.SafeLoader):
-    """PyYAML's pure-Python parser, with an early limit on nested brackets.
+    """PyYAML's pure-Python parser, which raises RecursionError as soon as too many brackets are open.
 
     The scanner reads up to 1,024 characters ahead of `_Composer`, and its time grows with the square of the open brackets.
     """
 
     def fetch_flow_collection_start(self, token_class: Any) -> None:
         if self.flow_level >= DEPTH:
-            _refuse(self.get_mark(), "it is nested too deeply")
+            raise RecursionError
         super().fetch_flow_collection_start(token_class)
 
 
@@ -154,6 +154,8 @@ class _Composer:
     def _next_event(self) -> Any:
         try:
             return self._loader.get_event()
+        except RecursionError:
+            _refuse(self._loader.get_mark(), "it is nested too deeply")
         except (ValueError, OverflowError):  # Only PyYAML's pure-Python scanner raises these, for an invalid escape.
             _refuse(
                 self._loader.get_mark(), "it is not YAML: invalid escape sequence; put a value with a backslash in single quotes"
