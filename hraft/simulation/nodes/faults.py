@@ -34,8 +34,9 @@ from hraft.storage.storage import Storage
 # --- network --------------------------------------------------------------------------------------
 
 _FLAP_SECONDS = 0.2
-#: A run with one of these kinds of faults also has the fault `reset_connections`, at this mean interval.
+#: The kinds of faults that can close connections. Each of them also enables `reset_connections`.
 _CLOSING_KINDS = frozenset(("partition", "partial_partition", "flapping"))
+#: The mean time between two calls of `reset_connections`.
 _RESET_INTERVAL_SECONDS = 20.0
 
 
@@ -116,7 +117,7 @@ def flapping(world: CheckedWorld, random: Random, may_close: bool = True) -> Non
 def reset_connections(world: CheckedWorld, random: Random) -> None:
     """Close all connections of the leader for a few ticks, as the restart of a proxy does.
 
-    To the followers, the leader seems to have crashed. But the leader still serves reads by its lease, so they must not vote yet.
+    The leader seems to have crashed. But it still serves lease reads, so the followers must not vote yet.
     """
     leader = world.leader()
     if leader is None:
@@ -753,7 +754,10 @@ HEALTHY_NETWORK = Faults(delay_seconds=(0.0005, 0.003))
 
 
 class FaultInjector:
-    """Injects the kinds of faults that are configured in `world.shape.faults`, each kind at its own random intervals."""
+    """Injects the kinds of faults that are configured in `world.shape.faults`, each kind at its own random intervals.
+
+    `reset_connections` is not a kind of its own: it is a part of each kind in `_CLOSING_KINDS`.
+    """
 
     def __init__(self, world: CheckedWorld) -> None:
         self._world = world

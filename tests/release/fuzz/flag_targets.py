@@ -62,12 +62,14 @@ def _file(data: bytes) -> None:
         return
     for name, value in flags.items():
         same("", FlagValue(name.decode(errors="replace"), value).problem, f"the problem of the imported flag {name!r}")
+    # An export has its flags at the top level, where these two names belong to flagd's format.
+    flags = {name: value for name, value in flags.items() if name not in (b"$schema", b"$evaluators")}
     exported = b"".join(file_in_parts(flags, "json", _ignore))
     same(flags, imported_flags(b"export.json\n" + exported), "the flags after an export and an import")
 
 
 def _value(data: bytes) -> None:
-    """`hraft put` can store any bytes as a flag. The provider must then find a problem to log, and raise no exception."""
+    """`hraft put` can store any bytes as a flag, so the provider's parser must never raise an exception."""
     flag = FlagValue("new", data)
     expect(not (flag.problem and flag.plain_text), "a value is both broken and a plain string")
     expect(all(mistake.reason for mistake in flag.mistakes), "a mistake without a reason")

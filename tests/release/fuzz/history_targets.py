@@ -34,6 +34,10 @@ _COMMANDS = (
     b'{"op":"txn","then":[{"op":"put","key":"ab","value":"2","lease":1}]}',
     b'{"op":"set_many","pairs":[{"key":"b","value":"2"},{"key":"c","value":"1"}],"by":["ada",9]}',
 )
+#: The revision and key of each change that the store then still knows, in the order of a page.
+_CHANGES = ((5, b"b"), (5, b"c"), (4, b"ab"), (3, b"a"), (2, b"a"), (1, b"a"), (1, b"ab"), (1, b"a\xff"))
+#: Only the query for a prefix lists the placeholder.
+_PLACEHOLDER = (1, b"a")
 _SELECTIONS = (b"key=a", b"key=a%ff", b"key=c", b"prefix=", b"prefix=a", b"prefix=b", b"prefix=c")
 _PAGES = (b"", b"&since=1", b"&limit=1", b"&before=4&limit=2", b"&since=0&before=1&after=ab&limit=1000")
 
@@ -74,26 +78,32 @@ def _key_of(change: dict[str, Any]) -> bytes:
 
 
 def _query(data: bytes) -> None:
-    """A query is refused, or else it returns exactly the part of the complete list that its parameters select."""
+    """A query returns exactly the changes that its parameters select. Only a query that is not a sample may be refused."""
     site = _Site(store_with_journals())
+    given = {name: value.encode("latin-1") for name, value in parse_qsl(data.decode("latin-1"), True, encoding="latin-1")}
     status, page = site.ask(b"GET", data)
-    given = dict(parse_qsl(data.decode("latin-1"), keep_blank_values=True, encoding="latin-1"))
+    expect(status == 200 or data not in _query_samples(), "a valid query was refused")
     if status == 200:
-        selection = {name: given[name] for name in ("key", "prefix") if name in given}
-        selected = [change for change in site.page(**selection)["changes"] if _is_selected(change, given)]
+        selected = [change for change in _CHANGES if _is_selected(*change, given)]
         limit = int(given.get("limit", 1000))
-        same((selected[:limit], len(selected) > limit), (page["changes"], page["more"]), "the page")
+        same(selected[:limit], [(change["revision"], _key_of(change)) for change in page["changes"]], "the changes")
+        same(len(selected) > limit, page["more"], "whether there is another page")
     for method in (b"PUT", b"DELETE"):
-        status, document = site.ask(method, data)
+        status, _ = site.ask(method, data)
+        expect(status == 200 or data != b"prefix=c", "a valid prefix was refused")
         if status == 200:
-            recorded = [journal["prefix"] for journal in site.page()["journals"]]
-            same(method == b"PUT", document["prefix"] in recorded, f"whether the prefix is recorded after {method!r}")
+            recorded = [journal["prefix"].encode() for journal in site.page()["journals"]]
+            same(method == b"PUT", given["prefix"] in recorded, f"whether the prefix is recorded after {method!r}")
 
 
-def _is_selected(change: dict[str, Any], given: dict[str, str]) -> bool:
-    revision, before = change["revision"], int(given.get("before", 2**63))
-    continues_page = revision == before and "after" in given and _key_of(change) > given["after"].encode("latin-1")
-    return revision > int(given.get("since", 0)) and (revision < before or continues_page)
+def _is_selected(revision: int, key: bytes, given: dict[str, bytes]) -> bool:
+    if "prefix" in given:
+        is_named = key.startswith(given["prefix"])
+    else:
+        is_named = key == given.get("key") and (revision, key) != _PLACEHOLDER
+    before = int(given.get("before", 2**63))
+    continues_page = revision == before and "after" in given and key > given["after"]
+    return is_named and revision > int(given.get("since", 0)) and (revision < before or continues_page)
 
 
 def _snapshot(data: bytes) -> None:

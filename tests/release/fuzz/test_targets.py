@@ -15,6 +15,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hraft.kv.store import KeyValueStore
 from tests.release.fuzz import target as fuzz_target
 from tests.release.fuzz.__main__ import main
 from tests.release.fuzz.flag_targets import imported_flags
@@ -74,6 +75,14 @@ def test_the_samples_of_flag_files_are_accepted() -> None:
     """The target allows a refusal, so outdated samples would pass without reaching the checks of the flags."""
     for sample in samples_of("flag-file"):
         assert imported_flags(sample)
+
+
+def test_the_samples_of_snapshots_keep_their_journals() -> None:
+    """The target cannot know what a damaged snapshot should contain, so it would not notice a decoder that loses entries."""
+    for sample in samples_of("journal-snapshot"):
+        lines = sample.split(b"\n")
+        assert b'{"journals":' in sample
+        assert lines == list(KeyValueStore().restored(lines).snapshot())
 
 
 def _raising(*arguments: object) -> Any:

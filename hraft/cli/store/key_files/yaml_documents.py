@@ -109,7 +109,8 @@ def _composed(text: str) -> _Composer:
 class _PythonLoader(yaml.SafeLoader):
     """PyYAML's pure-Python parser, which raises RecursionError as soon as too many brackets are open.
 
-    The scanner reads up to 1,024 characters ahead of `_Composer`, and its time grows with the square of the open brackets.
+    The scanner reads up to 1,024 characters ahead of `_Composer`, and its time grows with the square of the number of open
+    brackets.
     """
 
     def fetch_flow_collection_start(self, token_class: Any) -> None:
