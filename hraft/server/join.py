@@ -31,6 +31,8 @@ JOIN_RESEND_SECONDS = 20.0
 SECONDS_BETWEEN_SEARCHES = 1.0
 #: If the cluster configuration has an outdated address for this node, the node asks the leader to update it at this interval.
 SECONDS_BETWEEN_REPORTS = 1.0
+#: A starting node that finds no leader reports a new address through the nodes at --join after this time, and at this interval.
+SECONDS_BETWEEN_INDIRECT_REPORTS = 3.0
 #: The delay before the node retries a rejected address update. It keeps retrying because the cause may go away eventually.
 SECONDS_AFTER_REJECTION = 30.0
 #: A leader whose own address is outdated in the configuration transfers leadership after this time, unless it is the only voter,
@@ -38,6 +40,8 @@ SECONDS_AFTER_REJECTION = 30.0
 HAND_OVER_SECONDS = 5.0
 #: How long a stopping node waits until it has left its cluster (--leave-on-stop).
 LEAVE_TIMEOUT_SECONDS = 8.0
+
+_NOT_UPDATED = "{node}: could not update its address to {raft_address} yet, retrying: {reason}"
 
 _log = Logger()
 
@@ -134,12 +138,16 @@ class ClusterJoin:
         member, silence_seconds = self._when_member(), SILENCE_SECONDS
         next_log_seconds = clock.seconds() + silence_seconds
         next_search = clock.seconds() + SECONDS_BETWEEN_SEARCHES
+        next_report = clock.seconds() + SECONDS_BETWEEN_INDIRECT_REPORTS
         while (not member.called or node.leader() is None) and node.removal is None:
             await deferLater(clock, JOIN_POLL_SECONDS)
             if self._client is not None and clock.seconds() >= next_search:
                 found = await self._client.find_members(node.cluster_id)
                 self._suggest_addresses(found.addresses)
                 next_search = clock.seconds() + SECONDS_BETWEEN_SEARCHES
+            if self._client is not None and clock.seconds() >= next_report:
+                await self._report_address_indirectly(self._client)
+                next_report = clock.seconds() + SECONDS_BETWEEN_INDIRECT_REPORTS
             if clock.seconds() >= next_log_seconds:
                 silence_seconds *= 2
                 next_log_seconds = clock.seconds() + silence_seconds
@@ -162,6 +170,12 @@ class ClusterJoin:
     def _log_missing_voters(self) -> None:
         """Log that startup is waiting for a leader, and list the voters that this node cannot reach."""
         node = self._node
+        if self._client is None and node.status().configuration.members.get(node.node_id) not in (None, node.raft_address):
+            _log.warn(
+                "{node}: the leader may not know the new address of this node: start this node with --join and the HTTP address "
+                "of another member",
+                node=node.node_id,
+            )
         unreachable = node.unreachable_voters()
         if not unreachable:
             _log.warn("{node}: startup is waiting for a leader", node=node.node_id)
@@ -217,12 +231,27 @@ class ClusterJoin:
                 return SECONDS_AFTER_REJECTION
         except HraftError as error:
             if self._is_new(error):
-                _log.warn(
-                    "{node}: could not update its address to {raft_address} yet, retrying: {reason}", reason=str(error), **fields
-                )
+                _log.warn(_NOT_UPDATED, reason=str(error), **fields)
         else:
             _log.info("{node}: updated its address in the configuration from {known} to {raft_address}", **fields)
         return SECONDS_BETWEEN_REPORTS
+
+    async def _report_address_indirectly(self, client: JoinClient) -> None:
+        """Report a new address through a node at --join, if this node knows no leader.
+
+        A leader that has joined while this node was down is missing from this node's configuration. That leader has only the old
+        address of this node, so neither of the two can connect to the other.
+        """
+        node = self._node
+        if node.leader() is not None or node.has_empty_log or node.removal is not None:
+            return
+        fields = {"node": node.node_id, "raft_address": node.raft_address}
+        try:
+            if await client.report_new_address(node.cluster_id, node.node_id in node.status().configuration.replicas):
+                _log.info("{node}: updated its address in the configuration to {raft_address}", **fields)
+        except ChangeRefused as error:
+            if self._is_new(error):
+                _log.warn(_NOT_UPDATED, reason=str(error), **fields)
 
     def _is_new(self, error: HraftError) -> bool:
         """Store the message of `error`, and return whether it differs from that of the previous error."""

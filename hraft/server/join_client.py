@@ -289,12 +289,40 @@ class JoinClient:
             elif found != cluster_id:
                 others.append(f"{target} in --join belongs to cluster {found[:64]}")
             elif me and me[0] != self._name:
-                voters = answer.body.get("voters")
-                reported_by_others.update(filter(None, map(_member, voters if isinstance(voters, list) else [])))
+                reported_by_others.update(_members(answer.body.get("voters")))
                 reported_by_itself[me[0]] = me[1]
         return ReportedMembers(
             {**reported_by_others, **reported_by_itself}, bool(reported_by_itself), ", ".join(others), tuple(problems)
         )
+
+    async def report_new_address(self, cluster_id: str, is_replica: bool) -> bool:
+        """Ask a node at --join to pass this member's address to the leader, and return whether the leader has accepted it.
+
+        Only a node that has a leader, and lists this member at another address, gets the request. So a removed member does not
+        join again. Call this only if the member has a log. Raises ChangeRefused if all those requests fail.
+        """
+        requests: dict[Address, dict[str, Any]] = {}
+        for target, status in zip(self.targets, await self._ask_all(self._status_of), strict=True):
+            if status.body.get("cluster_id") != cluster_id or _member(status.body.get("leader")) is None:
+                continue
+            voters, learners = _members(status.body.get("voters")), _members(status.body.get("learners"))
+            if (voters | learners).get(self._name) not in (None, self._raft_address):
+                # A read replica may have been promoted without knowing it.
+                role = {"learner": True} if is_replica and self._name in learners else {}
+                requests[target] = {"addr": self._raft_address, "id": self.member_id, "empty_log": False, **role}
+        if not requests:
+            return False
+
+        async def ask_one(target: Address) -> None:
+            answer = await self._answer(target, "/join", requests[target])
+            if not 200 <= answer.code < 300:
+                raise _TemporaryError(answer.reason)
+
+        try:
+            await self._ask_in_turn(list(requests), ask_one)
+        except _TemporaryError as error:
+            raise ChangeRefused(str(error), temporary=True) from error
+        return True
 
     async def claim_of(self, target: Address) -> ClusterClaim | None:
         """Return what the node at `target` reports about its cluster, or None if it does not respond or has no cluster.
@@ -468,6 +496,11 @@ class JoinClient:
         if self._last_log_seconds is None or now - self._last_log_seconds >= PROGRESS_LOG_SECONDS:
             self._last_log_seconds = now
             _log.warn("{node}: could not join the cluster yet, retrying: {reasons}", node=self._name, reasons=reasons)
+
+
+def _members(document: object) -> dict[str, str]:
+    """Return the Raft address for each id in a list of members from a /status response. Invalid entries are left out."""
+    return dict(filter(None, map(_member, document if isinstance(document, list) else [])))
 
 
 def _member(document: object) -> tuple[str, str] | None:

@@ -6,12 +6,15 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
+from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.errors import ChangeRefused
+from hraft.net.addresses import Address
 from hraft.node.service import LeaderHint
 from hraft.raft.types import Configuration
-from hraft.server.join import SECONDS_AFTER_REJECTION, SECONDS_BETWEEN_REPORTS, ClusterJoin
+from hraft.server.join import SECONDS_AFTER_REJECTION, SECONDS_BETWEEN_REPORTS, SILENCE_SECONDS, ClusterJoin
+from hraft.server.join_client import JoinClient, JoinResponse
 
 
 class _Member:
@@ -63,3 +66,53 @@ class AddressTests(SynchronousTestCase):
         member.configuration = member.configuration.with_learner("n0", "new:1")
         clock.advance(SECONDS_BETWEEN_REPORTS)
         self.assertEqual("new:1", member.configuration.members["n1"])
+
+
+class _MemberWithoutLeader(_Member):
+    cluster_id = "ours"
+    has_empty_log = False
+
+    def leader(self):
+        return None
+
+    def when_member(self, as_learner):
+        return succeed(None)
+
+    def unreachable_voters(self):
+        return {}
+
+
+class UnknownLeaderTests(SynchronousTestCase):
+    def wait(self, member, has_join=True):
+        """Wait for a leader, while the node at --join refuses each report. Return the reports and the log."""
+        clock, reports = Clock(), []
+        voters = [{"id": "n2", "address": "old:2"}, {"id": "n1", "address": "old:1"}]
+
+        def ask(target, path, request):
+            if path == "/join":
+                reports.append(request)
+                return succeed(JoinResponse(403, {"detail": "only for admins"}))
+            return succeed(JoinResponse(200, {"cluster_id": "ours", "leader": voters[0], "voters": voters}))
+
+        client = JoinClient(clock, ask, (Address("n0", 11000),), "n1", "new:1") if has_join else None
+        with capturedLogs() as events:
+            waiting = Deferred.fromCoroutine(ClusterJoin(clock, member, client, False).wait_for_known_leader())
+            clock.pump([SILENCE_SECONDS / 10] * 11)
+        self.assertNoResult(waiting)
+        return reports, "\n".join(map(formatEvent, events))
+
+    def test_a_refused_report_is_logged_once_and_retried(self):
+        reports, log = self.wait(_MemberWithoutLeader())
+        self.assertGreater(len(reports), 1)
+        self.assertEqual(1, log.count("403 only for admins"))
+
+    def test_a_node_without_a_log_does_not_claim_to_have_one(self):
+        member = _MemberWithoutLeader()
+        member.has_empty_log = True
+        self.assertEqual([], self.wait(member)[0])
+
+    def test_only_a_moved_node_asks_for_the_option_join(self):
+        member = _MemberWithoutLeader()
+        self.assertIn("start this node with --join", self.wait(member, has_join=False)[1])
+        member.raft_address = "old:1"
+        self.assertNotIn("--join", self.wait(member, has_join=False)[1])

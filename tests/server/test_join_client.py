@@ -378,6 +378,34 @@ def test_responses_of_other_servers_are_ignored(body: dict[str, Any]) -> None:
     assert {} == _found(JoinResponse(200, body)).addresses
 
 
+OLD_ENTRY = [{"id": "node9", "address": "old9:1"}]
+REPORT = {"addr": "n9:12000", "id": "node9", "empty_log": False}
+
+
+@pytest.mark.parametrize(
+    ("status", "requests"),
+    [
+        pytest.param({"learners": OLD_ENTRY}, [{**REPORT, "learner": True}], id="moved"),
+        pytest.param({"voters": OLD_ENTRY}, [REPORT], id="moved and promoted"),
+        pytest.param({"learners": [{"id": "node9", "address": "n9:12000"}]}, [], id="not moved"),
+        pytest.param({}, [], id="removed"),
+        pytest.param({"learners": OLD_ENTRY, "cluster_id": "theirs"}, [], id="another cluster"),
+        pytest.param({"learners": OLD_ENTRY, "leader": {"id": "", "address": ""}}, [], id="no leader"),
+    ],
+)
+def test_a_replica_reports_its_address_only_to_a_member_that_has_an_old_one(status, requests):
+    sent, results = [], []
+
+    def ask(target, path, request):
+        if path == "/join":
+            sent.append(request)
+        return succeed(JoinResponse(200, {"cluster_id": "ours", "leader": {"id": "n3", "address": "n3:1"}, **status}))
+
+    client = JoinClient(Clock(), ask, (N0, N1), "node9", "n9:12000")
+    Deferred.fromCoroutine(client.report_new_address("ours", is_replica=True)).addBoth(results.append)
+    assert (requests, [bool(requests)]) == (sent, results)
+
+
 def test_the_text_of_a_raft_port_is_shown() -> None:
     """A node that is to join through a raft port is told where the HTTP port is, and not only "400"."""
     dialled, clock = _Dialled(), Clock()

@@ -510,6 +510,8 @@ _ISOLATED_SHARE = 0.4
 _ALL_MOVE_SHARE = 0.3
 #: The probability that members exchange their addresses with each other instead of getting new addresses.
 _EXCHANGE_SHARE = 0.4
+#: A moved member that finds no leader reports its address through another member after this many searches.
+_SEARCHES_PER_REPORT_COUNT = 3
 #: The probability that a second removal is requested before the first is committed. The leader must allow only one membership
 #: change at a time.
 _TWICE_SHARE = 0.3
@@ -566,6 +568,7 @@ class _AddressChange:
         self._address = node.address
         self._random = world.stream(f"moved/{node.address}")
         self._joiner: Joiner | None = None
+        self._searches_count = 0
 
     def start(self) -> None:
         """Check about once a second whether the configuration has the node's new address, and report the address if not.
@@ -592,6 +595,15 @@ class _AddressChange:
             target = self._random.choice(self._world.members())
             if target.is_up and target is not self._node:
                 service.suggest_address(target.node_id, target.address)
+                self._searches_count += 1
+                if self._searches_count % _SEARCHES_PER_REPORT_COUNT == 0:
+                    target.running.process.callLater(0, self._report_through, target)
+            return
+        self._report_through(self._node)
+
+    def _report_through(self, member: SimulatedNode) -> None:
+        service = member.service
+        if service.leader() is None:
             return
         service.join(self._node.node_id, self._address, False).addErrback(self._failed).addErrback(self._world.report_failure)
 

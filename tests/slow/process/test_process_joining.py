@@ -215,6 +215,21 @@ def test_all_members_return_with_new_addresses(cluster: ProcessCluster, targets_
         wait_until(lambda node=node: knows_addresses(node, nodes), "all new addresses are in the configuration")
 
 
+@pytest.mark.parametrize("role", ["voters", "learners"])
+def test_a_member_returns_with_a_new_address_to_a_leader_that_it_does_not_know(cluster: ProcessCluster, role: str) -> None:
+    """The leader has joined while the member was down, so neither of the two has an address of the other."""
+    first, second = cluster.start(2, *PATIENT)
+    moving = cluster.node(*PATIENT, *(["--learner"] if role == "learners" else []), join=[first]).start().wait_until_started()
+    moving.kill()
+    newcomer = cluster.node(*PATIENT, join=[first]).start().wait_until_started()
+    wait_until(lambda: second.ask("POST", "/v1/cluster/transfer", {"to": newcomer.node_id}).status == 200, "the new node leads")
+    cluster.write("a", "1")
+    move(moving)
+    moving.start().wait_until_started()
+    moving.wait_for_value("a", "1")
+    assert {"id": moving.node_id, "address": moving.raft_address} in newcomer.status()[role]
+
+
 def test_join_is_not_ignored(cluster: ProcessCluster) -> None:
     """A node that was first started without --join has its own cluster, so it refuses to start with --join."""
     other = cluster.node().start().wait_until_started()
