@@ -173,7 +173,7 @@ class ClusterJoin:
         if self._client is None and node.status().configuration.members.get(node.node_id) not in (None, node.raft_address):
             _log.warn(
                 "{node}: the leader may not know the new address of this node: start this node with --join and the HTTP address "
-                "of another member",
+                "of another member, and with --join-auth if the cluster requires a login",
                 node=node.node_id,
             )
         unreachable = node.unreachable_voters()
