@@ -393,7 +393,8 @@ def for_release_2(objects):
     objects = deepcopy(objects)
     [container] = objects[-1]["spec"]["template"]["spec"]["containers"]
     [host] = [word.removeprefix("--advertise=") for word in container["args"] if word.startswith("--advertise=")]
-    kept = [word for word in container["args"] if not word.startswith(("--advertise", "--quota-mib", "--join-auth"))]
+    left_out = ("--advertise", "--quota-mib", "--join-auth", "--require-auth")
+    kept = [word for word in container["args"] if not word.startswith(left_out)]
     addresses = ["--haddr=:11000", "--raddr=:12000", f"--haddr-adv={host}:11000", f"--raddr-adv={host}:12000"]
     # That release rejects a secret that the group can read.
     script = 'install -m 600 "$HRAFT_TOKEN_FILE" /tmp/token && exec twist hraft --join-auth /tmp/token "$@"'
