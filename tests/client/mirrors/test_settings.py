@@ -373,10 +373,10 @@ def test_a_check_names_every_wrong_and_every_unknown_key(define):
     assert ["web/name", "web/verify"] == list(findings.doubts)
 
 
-@pytest.mark.parametrize("other", [{"size": (int, 1)}, {"wait": str}])
-def test_a_check_doubts_a_duration_for_which_pydantic_takes_another_model_of_a_union(other):
+@pytest.mark.parametrize(("other", "doubts"), [({"size": (int, 1)}, []), ({"wait": str}, ["web/job/wait"])])
+def test_a_check_doubts_a_duration_only_if_another_model_of_a_union_reads_its_key(other, doubts):
     model = a_pydantic_model(job=a_pydantic_model(wait=timedelta) | pydantic.create_model("Other", **other))
-    assert ["web/job/wait"] == list(SettingsReader(model, "web/").check({"job/wait": b"0"}, []).doubts)
+    assert doubts == list(SettingsReader(model, "web/").check({"job/wait": b"0"}, []).doubts)
 
 
 @pytest.mark.parametrize("other", [str, bool | str, list[str] | str, Any])

@@ -286,6 +286,15 @@ def test_a_key_is_reported_if_pydantic_chooses_another_model_of_a_union():
     assert (s3(), True) == (value.at, warnings[0].startswith("passes 'web/at/size' to a union"))
 
 
+@pytest.mark.parametrize(
+    ("annotation", "text", "in_file"), [(timedelta, "30", 30), (timedelta, "5m", 300), (list[timedelta], '["5m"]', [300])]
+)
+def test_a_duration_chooses_the_model_of_a_union_that_has_its_field(annotation, text, in_file):
+    plain, expiring = create_model("Plain", host=(str, "")), create_model("Expiring", host=(str, ""), ttl=(annotation, ...))
+    model = create_model("M", cache=(plain | expiring, ...))
+    assert (model(cache={"host": "a", "ttl": in_file}), []) == read(model, {"cache/host": "a", "cache/ttl": text})
+
+
 @pytest.mark.parametrize(("text", "warnings_count"), [("false", 1), ("8080", 1), ("blue", 0)])
 def test_an_untyped_entry_that_looks_like_another_type_is_reported(text, warnings_count):
     class Untyped(BaseModel):

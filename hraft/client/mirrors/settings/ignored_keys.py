@@ -11,15 +11,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
 from difflib import get_close_matches
 from functools import lru_cache
 from typing import Any
 
 from hraft.client.mirrors.settings.conversion import MAKES_IT_FAIL, Conversion
 from hraft.client.mirrors.settings.documents import Document, Values
-from hraft.client.mirrors.settings.models import alias_tables, class_of, fields_of, is_model, key_of, may_rename, pydantic_config
-from hraft.client.mirrors.settings.paths import FLAGS_FOLDER, by_other_folder, field_at, folders_of
+from hraft.client.mirrors.settings.models import alias_tables, class_of, fields_of, key_of, may_rename, pydantic_config
+from hraft.client.mirrors.settings.paths import FLAGS_FOLDER, by_other_folder, folders_of
 from hraft.client.mirrors.settings.undeclared_entries import UndeclaredEntry
 
 #: The minimum similarity (0 to 1) between a key name and a field name for a "did you mean" suggestion.
@@ -84,7 +83,7 @@ class IgnoredKeys:
         unread = unchecked - _read_without_field(conversion, unchecked)
         self._reported |= unread
         self._read = (self._read | unchecked) - unread
-        all_remarks = document.remarks | dict.fromkeys(_keys_of_other_members(conversion) - self._reported, _NOT_IN_MEMBER)
+        all_remarks = document.remarks | dict.fromkeys(conversion.keys_of_other_members() - self._reported, _NOT_IN_MEMBER)
         remarks = {name: remark for name, remark in all_remarks.items() if self._remarks.get(name) != remark}
         self._remarks = all_remarks
         if unread or remarks:
@@ -235,17 +234,6 @@ def _read_without_field(conversion: Conversion, names: Collection[str]) -> set[s
     offers = [offer for key, offer in document.offers.items() if key in places]
     read, unread = read_offers(conversion, offers, is_thorough=any(map(may_rename, document.models.values())), is_brief=True)
     return {key for offer in (*read, *extra_offers(offers)) for key in offer.keys} - unread
-
-
-def _keys_of_other_members(conversion: Conversion) -> set[str]:
-    """Return the keys that were parsed for one model of a union, but have no field in the model that pydantic chose."""
-    found = set()
-    for key, (expected, values) in conversion.document.union_choices.items() if not conversion.wrong else ():
-        chosen: Any = type(field_at(conversion.instance, tuple(key.split("/"))))
-        if chosen is not class_of(expected) and is_model(chosen):
-            with suppress(Exception):  # A default factory of the application may raise.
-                found |= {f"{key}/{name}" for name in conversion.document.keys_without_field(chosen, values)}
-    return found
 
 
 def _is_misspelled(document: Document, folder: str) -> bool:
