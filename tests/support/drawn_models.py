@@ -342,6 +342,15 @@ def _without_unheard(document):
     return {name: _without_unheard(value) for name, value in document.items() if name != "unheard"}
 
 
+def _names_unheard(log, document, folder=PREFIX):
+    """Return whether the log names the unknown key. A mirror names a folder instead if it ignores all keys in that folder."""
+    if not isinstance(document, dict) or "unheard" not in json.dumps(document):
+        return False
+    if "unheard'" in log or f"the folder {folder!r}" in log:
+        return True
+    return any(_names_unheard(log, value, f"{folder}{name}/") for name, value in document.items())
+
+
 def _is_claimed_by_union(kind, path):
     """Return whether a union without a tag lies above this path, and one of its models could take an unknown name there.
 
@@ -426,7 +435,7 @@ def judge(kind, is_pydantic):
         found, log = _mirrored(model, document)
         if isinstance(found, InvalidSettings):
             return None, str(found)
-        if "unheard" in json.dumps(document) and "unheard'" not in log and not _contains(found, "unheard"):
+        if "unheard" in json.dumps(document) and not _names_unheard(log, document) and not _contains(found, "unheard"):
             # The library also reads a name if that makes it choose another model of a union.
             is_read = of_library(_without_unheard(document)) != of_library(document) == _shown(found)
             assert is_read, f"an unknown key in {document} is neither read nor logged: {found!r}, {log}"
