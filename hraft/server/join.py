@@ -15,7 +15,7 @@ from hraft.node import NodeService
 from hraft.peers.interface import MemberChange
 
 if TYPE_CHECKING:
-    from hraft.server.join_client import JoinClient
+    from hraft.server.join_client import JoinClient, ReportedMembers
 
 JOIN_POLL_SECONDS = 0.05
 #: A node that is waiting for a leader logs a warning after this time. The delay doubles after each warning.
@@ -144,14 +144,14 @@ class ClusterJoin:
             if self._client is not None and clock.seconds() >= next_search:
                 found = await self._client.find_members(node.cluster_id)
                 self._suggest_addresses(found.addresses)
+                if clock.seconds() >= next_report:
+                    await self._report_address_indirectly(self._client, found)
+                    next_report = clock.seconds() + SECONDS_BETWEEN_INDIRECT_REPORTS
                 next_search = clock.seconds() + SECONDS_BETWEEN_SEARCHES
-            if self._client is not None and clock.seconds() >= next_report:
-                await self._report_address_indirectly(self._client)
-                next_report = clock.seconds() + SECONDS_BETWEEN_INDIRECT_REPORTS
             if clock.seconds() >= next_log_seconds:
                 silence_seconds *= 2
                 next_log_seconds = clock.seconds() + silence_seconds
-                self._log_missing_voters()
+                self._log_missing_leader()
 
     async def wait_until_caught_up(self) -> None:
         """Wait until the node can serve reads from its own data. After CATCH_UP_SECONDS, log a warning and return."""
@@ -167,29 +167,21 @@ class ClusterJoin:
         while self._node._pause.reason and self._node.removal is None:
             await deferLater(self._clock, JOIN_POLL_SECONDS)
 
-    def _log_missing_voters(self) -> None:
-        """Log that startup is waiting for a leader, and list the voters that this node cannot reach."""
+    def _log_missing_leader(self) -> None:
+        """Log that startup is waiting for a leader, with the voters that this node cannot reach, and with advice."""
         node = self._node
+        state, advice = "startup is waiting for a leader", []
+        if unreachable := node.unreachable_voters():
+            state += ", no connection to " + ", ".join(f"{voter} at {address}" for voter, address in unreachable.items())
+            advice.append("start the other members")
         if self._client is None and node.status().configuration.members.get(node.node_id) not in (None, node.raft_address):
-            _log.warn(
-                "{node}: the leader may not know the new address of this node: start this node with --join and the HTTP address "
-                "of another member, and with --join-auth if the cluster requires a login",
-                node=node.node_id,
+            advice.append(
+                "the leader may not know the new address of this node, so start this node with --join and the HTTP address of "
+                "another member, and with --join-auth if the cluster requires a login"
             )
-        unreachable = node.unreachable_voters()
-        if not unreachable:
-            _log.warn("{node}: startup is waiting for a leader", node=node.node_id)
-            return
-        advice = (
-            "start the other members; if their addresses have changed, start this node with --join and the HTTP address of "
-            "one of them"
-        )
-        _log.warn(
-            "{node}: startup is waiting for a leader, no connection to {voters}: {advice}",
-            node=node.node_id,
-            voters=", ".join(f"{voter} at {address}" for voter, address in unreachable.items()),
-            advice=advice,
-        )
+        elif unreachable:
+            advice.append("if their addresses have changed, start this node with --join and the HTTP address of one of them")
+        _log.warn("{node}: {state}", node=node.node_id, state=f"{state}: {'; '.join(advice)}" if advice else state)
 
     # --- a new address ---------------------------------------------------------------------------
 
@@ -236,7 +228,7 @@ class ClusterJoin:
             _log.info("{node}: updated its address in the configuration from {known} to {raft_address}", **fields)
         return SECONDS_BETWEEN_REPORTS
 
-    async def _report_address_indirectly(self, client: JoinClient) -> None:
+    async def _report_address_indirectly(self, client: JoinClient, found: ReportedMembers) -> None:
         """Report a new address through a node at --join, if this node knows no leader.
 
         A leader that has joined while this node was down is missing from this node's configuration. That leader has only the old
@@ -247,7 +239,7 @@ class ClusterJoin:
             return
         fields = {"node": node.node_id, "raft_address": node.raft_address}
         try:
-            if await client.report_new_address(node.cluster_id, node.node_id in node.status().configuration.replicas):
+            if await client.report_new_address(found, node.node_id in node.status().configuration.replicas):
                 _log.info("{node}: updated its address in the configuration to {raft_address}", **fields)
         except ChangeRefused as error:
             if self._is_new(error):

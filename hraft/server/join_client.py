@@ -82,12 +82,14 @@ class ReportedMembers(msgspec.Struct, frozen=True):
     - `is_ours` is True if another node of this cluster replied.
     - `other_clusters` is a text that names the --join addresses that belong to different clusters.
     - `problems` has a message for each --join address that sent no valid reply.
+    - `statuses` has the /status document of each other node of this cluster that replied.
     """
 
     addresses: dict[str, str]
     is_ours: bool
     other_clusters: str
     problems: tuple[str, ...]
+    statuses: dict[Address, dict[str, Any]]
 
 
 #: The type of a function `ask(target, path, request)` that sends one HTTP request. It POSTs `request` as JSON, or sends a GET if
@@ -280,7 +282,7 @@ class JoinClient:
         #: The address that each other responding node of this cluster reports for itself. It takes precedence over
         #: `reported_by_others`, because it is more recent.
         reported_by_itself: dict[str, str] = {}
-        others, problems = [], []
+        others, problems, statuses = [], [], {}
         for target, answer in zip(self.targets, answers, strict=True):
             found = answer.body.get("cluster_id")
             me = _member(answer.body.get("me"))
@@ -291,21 +293,22 @@ class JoinClient:
             elif me and me[0] != self._name:
                 reported_by_others.update(_members(answer.body.get("voters")))
                 reported_by_itself[me[0]] = me[1]
+                statuses[target] = answer.body
         return ReportedMembers(
-            {**reported_by_others, **reported_by_itself}, bool(reported_by_itself), ", ".join(others), tuple(problems)
+            {**reported_by_others, **reported_by_itself}, bool(reported_by_itself), ", ".join(others), tuple(problems), statuses
         )
 
-    async def report_new_address(self, cluster_id: str, is_replica: bool) -> bool:
+    async def report_new_address(self, found: ReportedMembers, is_replica: bool) -> bool:
         """Ask a node at --join to pass this member's address to the leader, and return whether the leader has accepted it.
 
         Only a node that has a leader, and lists this member at another address, gets the request. So a removed member does not
         join again. Call this only if the member has a log. Raises ChangeRefused if all those requests fail.
         """
         requests: dict[Address, dict[str, Any]] = {}
-        for target, status in zip(self.targets, await self._ask_all(self._status_of), strict=True):
-            if status.body.get("cluster_id") != cluster_id or _member(status.body.get("leader")) is None:
+        for target, status in found.statuses.items():
+            if _member(status.get("leader")) is None:
                 continue
-            voters, learners = _members(status.body.get("voters")), _members(status.body.get("learners"))
+            voters, learners = _members(status.get("voters")), _members(status.get("learners"))
             if (voters | learners).get(self._name) not in (None, self._raft_address):
                 # A read replica may have been promoted without knowing it.
                 role = {"learner": True} if is_replica and self._name in learners else {}

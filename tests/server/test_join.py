@@ -78,6 +78,9 @@ class _MemberWithoutLeader(_Member):
     def when_member(self, as_learner):
         return succeed(None)
 
+    def suggest_address(self, node_id, address):
+        pass
+
     def unreachable_voters(self):
         return {}
 
@@ -92,7 +95,7 @@ class UnknownLeaderTests(SynchronousTestCase):
             if path == "/join":
                 reports.append(request)
                 return succeed(JoinResponse(403, {"detail": "only for admins"}))
-            return succeed(JoinResponse(200, {"cluster_id": "ours", "leader": voters[0], "voters": voters}))
+            return succeed(JoinResponse(200, {"cluster_id": "ours", "me": voters[0], "leader": voters[0], "voters": voters}))
 
         client = JoinClient(clock, ask, (Address("n0", 11000),), "n1", "new:1") if has_join else None
         with capturedLogs() as events:
@@ -116,3 +119,10 @@ class UnknownLeaderTests(SynchronousTestCase):
         self.assertIn("start this node with --join", self.wait(member, has_join=False)[1])
         member.raft_address = "old:1"
         self.assertNotIn("--join", self.wait(member, has_join=False)[1])
+
+    def test_a_moved_node_names_unreachable_voters_and_asks_for_the_option_join_once(self):
+        member = _MemberWithoutLeader()
+        member.unreachable_voters = lambda: {"n2": "old:2"}
+        _, log = self.wait(member, has_join=False)
+        self.assertIn("no connection to n2 at old:2: start the other members", log)
+        self.assertEqual(1, log.count("--join "))

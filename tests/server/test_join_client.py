@@ -395,14 +395,15 @@ REPORT = {"addr": "n9:12000", "id": "node9", "empty_log": False}
 )
 def test_a_replica_reports_its_address_only_to_a_member_that_has_an_old_one(status, requests):
     sent, results = [], []
+    leader = {"id": "n3", "address": "n3:1"}
+    found = _found(*[JoinResponse(200, {"cluster_id": "ours", "me": leader, "leader": leader, **status})] * 2)
 
     def ask(target, path, request):
-        if path == "/join":
-            sent.append(request)
-        return succeed(JoinResponse(200, {"cluster_id": "ours", "leader": {"id": "n3", "address": "n3:1"}, **status}))
+        sent.append(request)
+        return succeed(JoinResponse(200, {}))
 
     client = JoinClient(Clock(), ask, (N0, N1), "node9", "n9:12000")
-    Deferred.fromCoroutine(client.report_new_address("ours", is_replica=True)).addBoth(results.append)
+    Deferred.fromCoroutine(client.report_new_address(found, is_replica=True)).addBoth(results.append)
     assert (requests, [bool(requests)]) == (sent, results)
 
 
