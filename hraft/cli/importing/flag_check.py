@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from hraft.cli.printing import counted
 from hraft.cli.store.flag_put import warning_for_change
 from hraft.cli.store.key_files.entries import REPORTED_PROBLEMS_COUNT, Warn, quoted
-from hraft.cli.store.key_files.flag_files import read_flags
+from hraft.cli.store.key_files.flag_files import SHARED_FIELDS, read_flags
 from hraft.client.results import KeyValue
 from hraft.extras import needing_extra
 
@@ -35,6 +35,8 @@ class FlagCheck:
             if problem := flag.problem or "; ".join(mistake.reason for mistake in flag.mistakes if mistake.is_refused):
                 problems[name] = problem
                 continue
+            if name.decode(errors="replace") in SHARED_FIELDS:
+                warn(f"{quoted(name)} is a field of flagd's format, so --flags cannot read this flag from an export; rename it")
             for mistake in flag.mistakes:
                 warn(f"the flag {quoted(name)} has a mistake: {mistake.reason}")
             if flag.has_quoted_booleans:

@@ -62,7 +62,7 @@ def _file(data: bytes) -> None:
         return
     for name, value in flags.items():
         same("", FlagValue(name.decode(errors="replace"), value).problem, f"the problem of the imported flag {name!r}")
-    # An export has its flags at the top level, where these two names belong to flagd's format.
+    # An export has its flags at the top level, where these two names belong to flagd's format. An import warns of them.
     flags = {name: value for name, value in flags.items() if name not in (b"$schema", b"$evaluators")}
     exported = b"".join(file_in_parts(flags, "json", _ignore))
     same(flags, imported_flags(b"export.json\n" + exported), "the flags after an export and an import")

@@ -19,7 +19,8 @@ from hraft.cli.store.key_files.nested import Typed, all_parts, json_of
 
 #: The most bytes that the references of all flags together may add to a file. The copies of its metadata have the same limit.
 _REFERENCED_BYTES: Final = 16_000_000
-_SHARED_FIELDS: Final = ("$schema", "$evaluators")
+#: At the top level of a file, these names belong to flagd's format, and are not flags.
+SHARED_FIELDS: Final = ("$schema", "$evaluators")
 _COMPARISONS: Final = ("==", "!=", "===", "!==", "in")
 
 
@@ -91,7 +92,7 @@ def _flags_and_metadata(document: dict[str, Any], warn: Warn) -> tuple[dict[str,
             raise ValueError("`flags` is a list; write a table, in which the `key` of each flag becomes its name")
         case {"kind": "FeatureFlag" | "ConfigMap", "metadata": {"name": _}} if "flags" not in document:
             raise ValueError("it is a Kubernetes resource; import only its flags, which are below `spec.flagSpec` or in `data`")
-    entries = {name: value for name, value in document.items() if name not in _SHARED_FIELDS}
+    entries = {name: value for name, value in document.items() if name not in SHARED_FIELDS}
     if not isinstance(entries.get("flags"), dict | list) or _is_definition(entries["flags"]):
         return entries, {}
     for name, value in entries.items():
