@@ -64,4 +64,5 @@ def test_a_broken_simulator_or_mutation_does_not_count(rule: str, detail: str, c
 def test_the_simulator_often_closes_the_connections_of_a_leader_with_a_lease() -> None:
     """If only a rare seed found this bug, any change of the random draws could hide the bug from the whole table."""
     [bug] = [bug for bug in BUGS if bug.rule == "R11"]
-    assert search(bug, range(25)).message == "no leader can be elected while another one has a lease"
+    for seeds in (range(20), range(20, 40), range(40, 60)):
+        assert search(bug, seeds).message == "no leader can be elected while another one has a lease"

@@ -34,8 +34,17 @@ _COMMANDS = (
     b'{"op":"txn","then":[{"op":"put","key":"ab","value":"2","lease":1}]}',
     b'{"op":"set_many","pairs":[{"key":"b","value":"2"},{"key":"c","value":"1"}],"by":["ada",9]}',
 )
-#: The revision and key of each change that the store then still knows, in the order of a page.
-_CHANGES = ((5, b"b"), (5, b"c"), (4, b"ab"), (3, b"a"), (2, b"a"), (1, b"a"), (1, b"ab"), (1, b"a\xff"))
+#: The revision and key of each change that the store then still knows, in the order of a page, with its values and its user.
+_CHANGES = {
+    (5, b"b"): {"old": "1", "new": "2", "user": "ada"},
+    (5, b"c"): {"new": "1"},
+    (4, b"ab"): {"old": "1"},
+    (3, b"a"): {"old": "2"},
+    (2, b"a"): {"old": "1", "new": "2"},
+    (1, b"a"): {},
+    (1, b"ab"): {"new": "1", "user": "ada"},
+    (1, b"a\xff"): {"new_base64": "/w==", "user": "ada"},
+}
 #: Only the query for a prefix lists the placeholder.
 _PLACEHOLDER = (1, b"a")
 _SELECTIONS = (b"key=a", b"key=a%ff", b"key=c", b"prefix=", b"prefix=a", b"prefix=b", b"prefix=c")
@@ -87,6 +96,9 @@ def _query(data: bytes) -> None:
         selected = [change for change in _CHANGES if _is_selected(*change, given)]
         limit = int(given.get("limit", 1000))
         same(selected[:limit], [(change["revision"], _key_of(change)) for change in page["changes"]], "the changes")
+        for change in page["changes"]:
+            details = {name: value for name, value in change.items() if name.startswith(("old", "new", "user")) and value}
+            same(_CHANGES[change["revision"], _key_of(change)], details, f"the values and the user of {change}")
         same(len(selected) > limit, page["more"], "whether there is another page")
     for method in (b"PUT", b"DELETE"):
         status, _ = site.ask(method, data)
