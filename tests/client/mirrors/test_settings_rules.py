@@ -295,6 +295,14 @@ def test_a_duration_chooses_the_model_of_a_union_that_has_its_field(annotation, 
     assert (model(cache={"host": "a", "ttl": in_file}), []) == read(model, {"cache/host": "a", "cache/ttl": text})
 
 
+@pytest.mark.parametrize("keys", [{"cache/ttl": "5"}, {"cache/ttl": "5", "cache/wait": "30"}])
+def test_a_validator_in_a_union_gets_a_duration_only_as_text(keys):
+    minutes = Annotated[timedelta, BeforeValidator(lambda text: timedelta(minutes=int(text)))]
+    plain, expiring = create_model("Plain"), create_model("Expiring", ttl=(minutes, ...), wait=(timedelta, ...))
+    value, warnings = read(create_model("M", cache=(plain | expiring, ...)), keys)
+    assert (plain(), True) == (value.cache, warnings[0].startswith("passes 'web/cache/ttl' to a union"))
+
+
 @pytest.mark.parametrize(("text", "warnings_count"), [("false", 1), ("8080", 1), ("blue", 0)])
 def test_an_untyped_entry_that_looks_like_another_type_is_reported(text, warnings_count):
     class Untyped(BaseModel):
