@@ -108,7 +108,7 @@ class ClusterJoin:
         found = await client.find_members(node.cluster_id)
         self._suggest_addresses(found.addresses)
         await node._pause.when_decided()
-        if (found.other_clusters or not found.is_ours) and not node._pause.reason:
+        if (found.other_clusters or not found.statuses) and not node._pause.reason:
             _log.warn(
                 "{node}: continuing as a member of cluster {cluster}; could not check --join: {reasons}",
                 node=node.node_id,
@@ -170,18 +170,21 @@ class ClusterJoin:
     def _log_missing_leader(self) -> None:
         """Log that startup is waiting for a leader, with the voters that this node cannot reach, and with advice."""
         node = self._node
-        state, advice = "startup is waiting for a leader", []
-        if unreachable := node.unreachable_voters():
-            state += ", no connection to " + ", ".join(f"{voter} at {address}" for voter, address in unreachable.items())
+        template, advice = "{node}: startup is waiting for a leader", []
+        voters = ", ".join(f"{voter} at {address}" for voter, address in node.unreachable_voters().items())
+        if voters:
+            template += ", no connection to {voters}"
             advice.append("start the other members")
         if self._client is None and node.status().configuration.members.get(node.node_id) not in (None, node.raft_address):
             advice.append(
                 "the leader may not know the new address of this node, so start this node with --join and the HTTP address of "
                 "another member, and with --join-auth if the cluster requires a login"
             )
-        elif unreachable:
+        elif voters:
             advice.append("if their addresses have changed, start this node with --join and the HTTP address of one of them")
-        _log.warn("{node}: {state}", node=node.node_id, state=f"{state}: {'; '.join(advice)}" if advice else state)
+        if advice:
+            template += ": {advice}"
+        _log.warn(template, node=node.node_id, voters=voters, advice="; ".join(advice))
 
     # --- a new address ---------------------------------------------------------------------------
 

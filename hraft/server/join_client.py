@@ -79,14 +79,12 @@ class ReportedMembers(msgspec.Struct, frozen=True):
     """The result of asking the nodes at --join for the members of this cluster.
 
     - `addresses` maps the id of each reported member to its Raft address.
-    - `is_ours` is True if another node of this cluster replied.
     - `other_clusters` is a text that names the --join addresses that belong to different clusters.
     - `problems` has a message for each --join address that sent no valid reply.
     - `statuses` has the /status document of each other node of this cluster that replied.
     """
 
     addresses: dict[str, str]
-    is_ours: bool
     other_clusters: str
     problems: tuple[str, ...]
     statuses: dict[Address, dict[str, Any]]
@@ -294,9 +292,7 @@ class JoinClient:
                 reported_by_others.update(_members(answer.body.get("voters")))
                 reported_by_itself[me[0]] = me[1]
                 statuses[target] = answer.body
-        return ReportedMembers(
-            {**reported_by_others, **reported_by_itself}, bool(reported_by_itself), ", ".join(others), tuple(problems), statuses
-        )
+        return ReportedMembers({**reported_by_others, **reported_by_itself}, ", ".join(others), tuple(problems), statuses)
 
     async def report_new_address(self, found: ReportedMembers, is_replica: bool) -> bool:
         """Ask a node at --join to pass this member's address to the leader, and return whether the leader has accepted it.

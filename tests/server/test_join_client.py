@@ -357,7 +357,7 @@ def test_finds_members_at_new_addresses() -> None:
     for answers in ((first, second), (second, first), (REFUSED, first, second)):
         found = _found(*answers)
         assert {"n0": "new0:1", "n1": "new1:1", "n2": "newer2:1", "node9": "old9:1"} == found.addresses
-        assert (True, "") == (found.is_ours, found.other_clusters)
+        assert (2, "") == (len(found.statuses), found.other_clusters)
     assert ("n0:11000: Connection was refused by other side.",) == _found(REFUSED, first).problems
 
 
@@ -365,9 +365,9 @@ def test_different_cluster_is_detected() -> None:
     """The own answer proves nothing: each node may have all addresses in --join, its own among them."""
     other, own = _status("theirs", "n0", "n0:1"), _status("ours", "node9", "n9:12000")
     found = _found(own, other)
-    assert (False, "n1:11000 in --join belongs to cluster theirs") == (found.is_ours, found.other_clusters)
+    assert ({}, "n1:11000 in --join belongs to cluster theirs") == (found.statuses, found.other_clusters)
     assert {} == found.addresses
-    assert _found(other, _status("ours", "n1", "n1:1")).is_ours
+    assert _found(other, _status("ours", "n1", "n1:1")).statuses
 
 
 @pytest.mark.parametrize(
