@@ -313,6 +313,15 @@ def test_an_untyped_entry_that_looks_like_another_type_is_reported(text, warning
     assert [True] * warnings_count == ["'web/options/stream'" in each and "as JSON" in each for each in warnings]
 
 
+@pytest.mark.parametrize("in_json", [{}, {"options": '{"stream": true}'}])
+def test_the_advice_for_an_entry_below_an_untyped_field_works(in_json):
+    """JSON alone is no cure, because a field of type `Any` gets the JSON as a string."""
+    _, [warning] = read(create_model("M", options=(Any, ...)), {**in_json, "options/stream": "false"})
+    assert "dict[str, Any], and store the whole table as JSON" in warning
+    value, warnings = read(create_model("M", options=(dict[str, Any], ...)), {"options": '{"stream": false}'})
+    assert ({"stream": False}, []) == (value.options, warnings)
+
+
 # --- the names of a field ---------------------------------------------------------------------------
 
 _CHOICES = AliasChoices("http_timeout", "TIMEOUT", AliasPath("http", "wait"))

@@ -17,7 +17,7 @@ from typing import Any
 
 from hraft.client.mirrors.settings.conversion import MAKES_IT_FAIL, Conversion
 from hraft.client.mirrors.settings.documents import Document, Values
-from hraft.client.mirrors.settings.models import alias_tables, class_of, fields_of, key_of, may_rename, pydantic_config
+from hraft.client.mirrors.settings.models import alias_tables, class_of, fields_of, key_of, pydantic_config
 from hraft.client.mirrors.settings.paths import FLAGS_FOLDER, by_other_folder, folders_of
 from hraft.client.mirrors.settings.undeclared_entries import UndeclaredEntry
 
@@ -207,7 +207,7 @@ def is_reading_unknown(conversion: Conversion) -> bool:
     That is the case if application code or an alias may read such keys (see `may_rename`), and validation has failed, so that
     there is no instance to examine.
     """
-    return bool(conversion.wrong) and any(map(may_rename, conversion.document.models.values()))
+    return bool(conversion.wrong) and conversion.document.may_rename()
 
 
 def read_offers(
@@ -232,7 +232,7 @@ def _read_without_field(conversion: Conversion, names: Collection[str]) -> set[s
         return set()
     places = {place for name in names for place in (name, *(folder[:-1] for folder in folders_of(name)))}
     offers = [offer for key, offer in document.offers.items() if key in places]
-    read, unread = read_offers(conversion, offers, is_thorough=any(map(may_rename, document.models.values())), is_brief=True)
+    read, unread = read_offers(conversion, offers, is_thorough=document.may_rename(), is_brief=True)
     return {key for offer in (*read, *extra_offers(offers)) for key in offer.keys} - unread
 
 
