@@ -303,6 +303,40 @@ def test_a_validator_in_a_union_gets_a_duration_only_as_text(keys):
     assert (plain(), True) == (value.cache, warnings[0].startswith("passes 'web/cache/ttl' to a union"))
 
 
+_PLAIN = create_model("Plain", host=(str, ""))
+_EXPIRING = create_model("Expiring", host=(str, ""), ttl=(timedelta, ...))
+
+
+def test_a_duration_chooses_its_model_in_a_mapping_with_integer_keys():
+    model = create_model("M", caches=(dict[int, _PLAIN | _EXPIRING], ...))
+    assert (model(caches={1: {"ttl": 300}}), []) == read(model, {"caches/1/ttl": "5m"})
+
+
+@pytest.mark.parametrize(
+    ("annotation", "template"),
+    [
+        (_PLAIN | _EXPIRING, '{"ttl": %s}'),
+        (list[_PLAIN | _EXPIRING], '[{"host": "a"}, {"ttl": %s}]'),
+        (dict[str, _PLAIN | _EXPIRING], '{"a": {"ttl": %s}}'),
+        (_PLAIN | create_model("Layered", near=(_EXPIRING, ...)), '{"near": {"ttl": %s}}'),
+        (create_model("Both", wait=(timedelta, ...), at=(_PLAIN | _EXPIRING, ...)), '{"wait": "1s", "at": {"ttl": %s}}'),
+    ],
+)
+def test_a_duration_in_json_that_rules_out_a_model_of_a_union_is_reported(annotation, template):
+    model = create_model("M", cache=(annotation, ...))
+    _, [warning] = read(model, {"cache": template % '"5m"'})
+    assert "'web/cache'" in warning and "PT5M" in warning
+    value, warnings = read(model, {"cache": template % '"PT5M"'})
+    assert (True, []) == (repr(_EXPIRING(ttl=300)) in repr(value), warnings)
+
+
+def test_a_duration_in_json_is_not_reported_if_its_format_rules_out_no_model():
+    minutes = Annotated[timedelta, BeforeValidator(lambda text: timedelta(minutes=int(text)))]
+    for rival in (create_model("Parsing", ttl=(minutes, ...)), create_model("Remote", ttl=(timedelta, ...), url=(str, ...))):
+        model = create_model("M", cache=(rival | create_model("Counting", ttl=(int, ...)), ...))
+        assert (model(cache={"ttl": "5"}), []) == read(model, {"cache": '{"ttl": "5"}'})
+
+
 @pytest.mark.parametrize(("text", "warnings_count"), [("false", 1), ("8080", 1), ("blue", 0)])
 def test_an_untyped_entry_that_looks_like_another_type_is_reported(text, warnings_count):
     class Untyped(BaseModel):

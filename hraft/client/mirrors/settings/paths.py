@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from copy import copy
@@ -12,6 +13,8 @@ from hraft.client.mirrors.settings.models import MISSING, computed_names, fields
 Path = tuple[str, ...]
 #: The folder below a prefix of settings that is taken to hold feature flags, unless the settings themselves use it.
 FLAGS_FOLDER = "flags/"
+#: The length is limited because `int` raises for a text with very many digits.
+_INTEGER = re.compile(r"-?[0-9]{1,100}")
 
 
 def folders_of(key: str) -> list[str]:
@@ -67,6 +70,8 @@ def field_at(instance: object, path: Path) -> object:
             instance = getattr(instance, attributes.get(name, name), MISSING)
         elif isinstance(instance, Mapping) and name in instance:
             instance = instance[name]
+        elif isinstance(instance, Mapping) and _INTEGER.fullmatch(name) and int(name) in instance:
+            instance = instance[int(name)]
         else:
             break
     return instance
