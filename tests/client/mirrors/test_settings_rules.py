@@ -318,7 +318,9 @@ def test_a_duration_chooses_its_model_in_a_mapping_with_integer_keys():
         (_PLAIN | _EXPIRING, '{"ttl": %s}'),
         (list[_PLAIN | _EXPIRING], '[{"host": "a"}, {"ttl": %s}]'),
         (dict[str, _PLAIN | _EXPIRING], '{"a": {"ttl": %s}}'),
-        (_PLAIN | create_model("Layered", near=(_EXPIRING, ...)), '{"near": {"ttl": %s}}'),
+        (list[_PLAIN] | list[_EXPIRING], '[{"ttl": %s}]'),
+        (dict[str, _PLAIN] | dict[str, _EXPIRING], '{"a": {"ttl": %s}}'),
+        (_PLAIN | create_model("Layered", near=(_PLAIN | _EXPIRING, ...)), '{"near": {"ttl": %s}}'),
         (create_model("Both", wait=(timedelta, ...), at=(_PLAIN | _EXPIRING, ...)), '{"wait": "1s", "at": {"ttl": %s}}'),
     ],
 )
@@ -330,11 +332,19 @@ def test_a_duration_in_json_that_rules_out_a_model_of_a_union_is_reported(annota
     assert (True, []) == (repr(_EXPIRING(ttl=300)) in repr(value), warnings)
 
 
-def test_a_duration_in_json_is_not_reported_if_its_format_rules_out_no_model():
-    minutes = Annotated[timedelta, BeforeValidator(lambda text: timedelta(minutes=int(text)))]
-    for rival in (create_model("Parsing", ttl=(minutes, ...)), create_model("Remote", ttl=(timedelta, ...), url=(str, ...))):
-        model = create_model("M", cache=(rival | create_model("Counting", ttl=(int, ...)), ...))
-        assert (model(cache={"ttl": "5"}), []) == read(model, {"cache": '{"ttl": "5"}'})
+@pytest.mark.parametrize(
+    ("annotation", "text"),
+    [(str, "5m"), (int, "30"), (Annotated[timedelta, BeforeValidator(lambda text: 60 * int(text[:-1]))], "5m")],
+)
+def test_a_duration_in_json_is_not_reported_if_the_chosen_model_reads_it(annotation, text):
+    model = create_model("M", cache=(create_model("Rival", ttl=(annotation, ...)) | _EXPIRING, ...))
+    assert (model(cache={"ttl": text}), []) == read(model, {"cache": f'{{"ttl": "{text}"}}'})
+
+
+def test_a_duration_in_json_is_not_reported_if_a_key_overrides_it():
+    model = create_model("M", caches=(dict[str, _PLAIN | _EXPIRING], ...))
+    keys = {"caches": '{"a": {"ttl": "5m"}}', "caches/a/ttl": "PT1M"}
+    assert (model(caches={"a": {"ttl": 60}}), []) == read(model, keys)
 
 
 @pytest.mark.parametrize(("text", "warnings_count"), [("false", 1), ("8080", 1), ("blue", 0)])
@@ -351,7 +361,7 @@ def test_an_untyped_entry_that_looks_like_another_type_is_reported(text, warning
 def test_the_advice_for_an_entry_below_an_untyped_field_works(in_json):
     """JSON alone is no cure, because a field of type `Any` gets the JSON as a string."""
     _, [warning] = read(create_model("M", options=(Any, ...)), {**in_json, "options/stream": "false"})
-    assert "dict[str, Any], and store the whole table as JSON" in warning
+    assert "delete the separate keys" in warning and "dict[str, Any]" in warning
     value, warnings = read(create_model("M", options=(dict[str, Any], ...)), {"options": '{"stream": false}'})
     assert ({"stream": False}, []) == (value.options, warnings)
 

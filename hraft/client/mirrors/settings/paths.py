@@ -83,12 +83,12 @@ def differing_paths(one: object, other: object, is_thorough: bool = False, path:
     With `is_thorough`, also descend into instances that compare equal, and compare which of their fields were set explicitly.
     That takes much longer.
     """
-    parts = _parts(one)
+    parts = parts_of(one)
     if parts is None or not is_thorough:
         with suppress(Exception):  # The `__eq__` of an application class may raise.
             if is_same(one, other) and getattr(one, "model_fields_set", None) == getattr(other, "model_fields_set", None):
                 return set()
-    other_parts = _parts(other)
+    other_parts = parts_of(other)
     if type(one) is not type(other) or parts is None or other_parts is None:
         return {path}
     names = parts.keys() | other_parts.keys()
@@ -99,7 +99,8 @@ def differing_paths(one: object, other: object, is_thorough: bool = False, path:
     }
 
 
-def _parts(value: Any) -> Mapping[Any, object] | None:
+def parts_of(value: Any) -> Mapping[Any, object] | None:
+    """Return the contents of a model instance, a mapping or a sequence by name or index, or None for any other value."""
     kind: Any = type(value)
     if is_model(kind):
         names = {*(field.attribute for field in fields_of(kind)), *computed_names(kind)}
