@@ -40,8 +40,8 @@ class ClusterClaim(msgspec.Struct, frozen=True):
     Clusters are identified by their fingerprints, as in the X-Hraft-Cluster header.
     """
 
-    # `hraft.server.split_brain_rule` explains how these fields are used. A node of an earlier release omits some or all of the
-    # fields, so the defaults apply to it. The defaults are chosen so that the data of such a node is never discarded.
+    # `hraft.server.cluster.split_brain_rule` explains how these fields are used. A node of an earlier release omits some or all
+    # of the fields, so the defaults apply to it. The defaults are chosen so that the data of such a node is never discarded.
 
     cluster: str
     #: A random id of the node's process. Empty if the node reported only its cluster fingerprint, as hraft 0.5 and earlier do.

@@ -96,7 +96,8 @@ def main() -> None:
     # These modules must find the replaced clock when they are imported.
     from twisted.python.threadpool import ThreadPool
 
-    from hraft.server import service, worker
+    from hraft.server import service
+    from hraft.server.process import worker
 
     ThreadPool.callInThreadWithCallback = _call_at_once  # type: ignore[assignment]
     vars(worker).update(SimpleQueue=_WorkerQueue)

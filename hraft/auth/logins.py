@@ -157,7 +157,7 @@ def _network(address: str) -> Hashable:
 # most failures, provided that the new client has fewer.
 
 
-#: Runs a function in a worker thread; see `hraft.server.worker.WorkerThread`.
+#: Runs a function in a worker thread; see `hraft.server.process.worker.WorkerThread`.
 RunInThread = Callable[..., Deferred[Any]]
 
 

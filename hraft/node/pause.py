@@ -1,6 +1,6 @@
 """Lets a node temporarily reject client requests while it keeps taking part in Raft.
 
-`hraft.server.split_brain` decides when to pause. `Pause` only stores that decision for the components that serve clients.
+`hraft.server.cluster.split_brain` decides when to pause. `Pause` only stores that decision for the components that serve clients.
 """
 
 from __future__ import annotations

@@ -18,9 +18,9 @@ from twisted.logger import LogLevel, globalLogBeginner
 from hraft import limits
 from hraft.operating_system.files import O_BINARY
 from hraft.operating_system.processes import raise_open_files_limit
-from hraft.server.log_format import TEXT, log_observer_factory
 from hraft.server.options import parse_options
-from hraft.server.process import end_at_once
+from hraft.server.process.fatal_exit import end_at_once
+from hraft.server.process.log_format import TEXT, log_observer_factory
 from hraft.server.service import HraftService
 
 

@@ -47,8 +47,8 @@ from hraft.net.tls_connection import Secured, SecuredEndpoint
 from hraft.node import NodeService
 from hraft.node.health import USERS_MISSING, USERS_OUTDATED, Alarm
 from hraft.peers.interface import PeerIdentity
+from hraft.server.process.worker import WorkerThread
 from hraft.server.settings import NodeSettings
-from hraft.server.worker import WorkerThread
 from hraft.web.guard import Guard, Hosts
 
 if TYPE_CHECKING:

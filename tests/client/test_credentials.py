@@ -14,7 +14,7 @@ from hraft.cli.session import credentials_of
 from hraft.client.credentials import Credentials, read_credentials
 from hraft.client.errors import Forbidden, LoginNeeded, Unavailable
 from hraft.net.addresses import parse_address
-from hraft.server.join_client import ask_over_http
+from hraft.server.cluster.join_client import ask_over_http
 from tests.client.client_cases import ClientTestCase, client_on
 from tests.support.fake_cluster import Response
 from tests.support.requirements import needs_posix

@@ -12,7 +12,7 @@ from hraft.http.memory import UNCOUNTED_BYTES
 from hraft.http.site import connections_count
 from hraft.http.turns import GATHER_SECONDS
 from hraft.kv.commands import GrantLease
-from hraft.server.memory_limit import MemoryShares
+from hraft.server.process.memory_limit import MemoryShares
 from tests.support.full_nodes import FullNode
 from tests.support.grpc_cases import GrpcTestCase
 from tests.support.web_doubles import SiteHarness

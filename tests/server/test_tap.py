@@ -80,7 +80,7 @@ def test_a_node_that_stops_itself_sends_the_reason_to_systemd_first(monkeypatch:
     """`systemctl status` keeps showing the last status after the process has ended."""
     events: list[str] = []
     monkeypatch.setenv("NOTIFY_SOCKET", "@unused")
-    monkeypatch.setattr("hraft.server.systemd.NotifySocket", lambda _: SimpleNamespace(send=events.append))
+    monkeypatch.setattr("hraft.server.process.systemd.NotifySocket", lambda _: SimpleNamespace(send=events.append))
     monkeypatch.setattr("hraft.server.tap.end_at_once", lambda *_: events.append("exit"))
     with patch("hraft.server.tap.HraftService") as service_class:
         made(MemoryReactorClock(), "--inmem")

@@ -1,4 +1,4 @@
-"""Find objects that only a garbage collection releases. Nodes create few of them by design (`hraft.server.garbage`)."""
+"""Find objects that only a garbage collection releases. Nodes create few of them by design (`hraft.server.process.garbage`)."""
 
 from __future__ import annotations
 

@@ -107,7 +107,7 @@ def kubernetes(
 def _memory_mib(quota_mib: int) -> int:
     """Return the memory in MiB that a pod needs to hold a store of `quota_mib` safely.
 
-    This is the inverse of `hraft.server.memory_limit.MemoryShares.quota_bytes`.
+    This is the inverse of `hraft.server.process.memory_limit.MemoryShares.quota_bytes`.
     """
     needed_mib = 3 * quota_mib + 160
     return max(400, needed_mib + min(ceil(needed_mib / 2), 1024))

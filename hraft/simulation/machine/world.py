@@ -205,7 +205,7 @@ class World(Platform):
 
 
 class Joiner:
-    """Sends join requests for a node to random members. It takes the place of `hraft.server.join_client`, which uses HTTP.
+    """Sends join requests for a node to random members. It replaces `hraft.server.cluster.join_client`, which uses HTTP.
 
     The requests stop when the node has become a member or has been rejected permanently. After a permanent rejection, `rejection`
     holds the error.

@@ -560,7 +560,7 @@ def new_addresses(world: CheckedWorld, random: Random) -> None:
 
 
 class _AddressChange:
-    """Reports the new address of a member to the cluster, as `hraft.server.join` does."""
+    """Reports the new address of a member to the cluster, as `hraft.server.cluster.join` does."""
 
     def __init__(self, world: CheckedWorld, node: SimulatedNode) -> None:
         self._world = world

@@ -319,8 +319,8 @@ _JSON = headers_of(JSON)
 class DiscoveryDocument(msgspec.Struct):
     """The response of /v1/discovery from a node that belongs to a cluster.
 
-    A node that is still forming a cluster (--bootstrap-expect) responds with additional fields, which `hraft.server.bootstrap`
-    defines.
+    A node that is still forming a cluster (--bootstrap-expect) responds with additional fields, which
+    `hraft.server.cluster.bootstrap` defines.
     """
 
     node_id: str

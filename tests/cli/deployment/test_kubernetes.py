@@ -7,7 +7,7 @@ import json
 import pytest
 import yaml
 
-from hraft.server.memory_limit import MemoryShares
+from hraft.server.process.memory_limit import MemoryShares
 from tests.cli.cli_doubles import run
 
 MIB = 1024 * 1024

@@ -6,18 +6,16 @@ import gc
 import platform
 import subprocess
 import sys
-from unittest import TestCase
 
 import pytest
 from twisted.internet.selectreactor import SelectReactor
-from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.kv.history import Event
 from hraft.kv.records import Record
 from hraft.raft.codec import new_entry
 from hraft.raft.types import EntryKind
-from hraft.server.process import ReactorStalls, files_count
+from hraft.server.process.setup import files_count
 from tests.support.requirements import needs
 
 
@@ -27,7 +25,7 @@ class EndingTests(SynchronousTestCase):
     def test_end_at_once(self) -> None:
         """One line on stderr, a status that is not 0, and no other code runs."""
         script = (
-            "import atexit; from hraft.server.process import end_at_once; "
+            "import atexit; from hraft.server.process.fatal_exit import end_at_once; "
             "atexit.register(print, 'ran'); end_at_once('the disk failed')"
         )
         done = subprocess.run([sys.executable, "-c", script], timeout=120, capture_output=True)
@@ -37,7 +35,7 @@ class EndingTests(SynchronousTestCase):
     def test_end_at_once_with_a_full_pipe(self) -> None:
         """A full pipe must not keep a node alive whose disk has failed."""
         script = (
-            "import os; from hraft.server.process import end_at_once\n"
+            "import os; from hraft.server.process.fatal_exit import end_at_once\n"
             "reading, writing = os.pipe(); os.set_blocking(writing, False)\n"
             "try:\n    while os.write(writing, bytes(4096)): pass\nexcept BlockingIOError: pass\n"
             "os.set_blocking(writing, True); os.dup2(writing, 2); end_at_once('the disk failed')"
@@ -46,7 +44,10 @@ class EndingTests(SynchronousTestCase):
 
     def test_end_at_once_where_the_log_has_stderr(self) -> None:
         """twist writes its log there, so the reason is in it already."""
-        script = "import io, sys; from hraft.server.process import end_at_once; sys.stderr = io.StringIO(); end_at_once('full')"
+        script = (
+            "import io, sys; from hraft.server.process.fatal_exit import end_at_once; "
+            "sys.stderr = io.StringIO(); end_at_once('full')"
+        )
         done = subprocess.run([sys.executable, "-c", script], timeout=120, capture_output=True)
         self.assertEqual((1, b"hraft: full\n"), (done.returncode, done.stderr))
 
@@ -59,7 +60,7 @@ HOPELESS = {
     "nobody reads stderr any more": "reading, writing = os.pipe(); os.close(reading); os.dup2(writing, 2)",
     "the log fails": "def finish_log(seconds): raise OSError(5, 'Input/output error')",
     "no thread can be started": "threading.Thread.start = lambda thread: 1 / 0",
-    "the disk of the log hangs": "process.EXIT_FLUSH_SECONDS = 0.01; finish_log = lambda seconds: threading.Event().wait()",
+    "the disk of the log hangs": "fatal_exit.EXIT_FLUSH_SECONDS = 0.01; finish_log = lambda seconds: threading.Event().wait()",
 }
 
 
@@ -67,8 +68,8 @@ HOPELESS = {
 def test_process_ends_although_handlers_fail(hopeless: str) -> None:
     """A node whose disk failed must end, or its supervisor never starts it again."""
     script = (
-        "import os, sys, threading; from hraft.server import process; finish_log = lambda seconds: None\n"
-        f"{hopeless}\nprocess.end_at_once('the disk failed', finish_log)"
+        "import os, sys, threading; from hraft.server.process import fatal_exit; finish_log = lambda seconds: None\n"
+        f"{hopeless}\nfatal_exit.end_at_once('the disk failed', finish_log)"
     )
     assert subprocess.run([sys.executable, "-c", script], timeout=120, stderr=subprocess.DEVNULL).returncode == 1
 
@@ -76,7 +77,7 @@ def test_process_ends_although_handlers_fail(hopeless: str) -> None:
 def test_sighup_before_the_reactor_runs() -> None:
     """A node may read its log for seconds before it runs the reactor; logrotate must not end it then."""
     script = (
-        "import os, signal; from twisted.internet import reactor; from hraft.server.process import reload_on_hangup\n"
+        "import os, signal; from twisted.internet import reactor; from hraft.server.process.setup import reload_on_hangup\n"
         "def reload(): print('reloaded', flush=True); reactor.stop()\n"
         "reload_on_hangup(reactor, reload); os.kill(os.getpid(), signal.SIGHUP); reactor.run()"
     )
@@ -90,7 +91,8 @@ class MemoryTests(SynchronousTestCase):
     def test_garbage_collection_skips_objects_of_the_start(self) -> None:
         """Otherwise each full collection spends tens of milliseconds on modules and classes that are never freed."""
         script = (
-            "import gc, hraft.server.tap; from hraft.server.process import freeze_startup_objects; freeze_startup_objects()\n"
+            "import gc, hraft.server.tap; from hraft.server.process.setup import freeze_startup_objects\n"
+            "freeze_startup_objects()\n"
             "print(gc.get_freeze_count() > 10_000, len(gc.get_objects()) < 1000, gc.get_threshold()[:2])"
         )
         done = subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, text=True, timeout=120)
@@ -100,7 +102,7 @@ class MemoryTests(SynchronousTestCase):
     def test_free_memory_is_returned_to_the_system(self) -> None:
         """Otherwise a node would keep the memory of its log forever, after a snapshot has replaced the log."""
         script = (
-            "from pathlib import Path; from hraft.server.process import configure_malloc; configure_malloc()\n"
+            "from pathlib import Path; from hraft.server.process.setup import configure_malloc; configure_malloc()\n"
             "def pages(): return int(Path('/proc/self/statm').read_text().split()[1])\n"
             "bytes(1 << 20); before, log, state = pages(), [], []\n"
             "for _ in range(200): log.append(b'x' * 250_000); state.append(bytes(2_000))\n"
@@ -125,7 +127,7 @@ class FilesTests(SynchronousTestCase):
         This runs in a subprocess, because a lowered hard limit cannot be raised again.
         """
         code = (
-            "import resource, sys; from hraft.server.process import files_count\n"
+            "import resource, sys; from hraft.server.process.setup import files_count\n"
             "from hraft.operating_system.processes import raise_open_files_limit\n"
             "from twisted.internet.task import Clock\n"
             f"resource.setrlimit(resource.RLIMIT_NOFILE, ({soft}, {hard})); raise_open_files_limit({wanted_count})\n"
@@ -144,49 +146,3 @@ class FilesTests(SynchronousTestCase):
         """A client beyond would end that reactor's loop."""
         reactor = SelectReactor.__new__(SelectReactor)
         self.assertLessEqual(files_count(reactor), 1024)
-
-
-TICK_SECONDS = 0.02
-
-
-class ReactorStallsTests(TestCase):
-    def setUp(self) -> None:
-        self.clock = Clock()
-        self.stalls = ReactorStalls(self.clock, TICK_SECONDS)
-
-    def tick_after(self, seconds: float) -> None:
-        self.clock.advance(seconds)
-        self.stalls.ticked()
-
-    def run_smoothly(self) -> None:
-        for _ in range(20):
-            self.tick_after(TICK_SECONDS)
-
-    @pytest.mark.scenario("X2")
-    def test_longest_stall_is_kept(self) -> None:
-        """An operator looks long after it has happened."""
-        self.run_smoothly()
-        self.tick_after(0.3)
-        self.run_smoothly()
-        self.tick_after(0.1)
-        self.run_smoothly()
-        self.assertAlmostEqual(0.3 - TICK_SECONDS, self.stalls.longest_seconds)
-        self.assertEqual(2, self.stalls.stalls_count)
-        self.assertAlmostEqual(0.4 - 2 * TICK_SECONDS, self.stalls.stalled_seconds)
-
-    def test_regular_ticks_are_no_stalls(self) -> None:
-        self.run_smoothly()
-        self.assertEqual(0, self.stalls.stalls_count)
-        self.assertAlmostEqual(0.0, self.stalls.longest_seconds)
-
-    def test_jumps_of_the_wall_clock_are_counted(self) -> None:
-        """Forwards and backwards. A blocked reactor is no jump, because both clocks go on."""
-        set_seconds = [0.0]
-        self.stalls = ReactorStalls(self.clock, TICK_SECONDS, lambda: self.clock.seconds() + set_seconds[0])
-        self.run_smoothly()
-        self.clock.advance(60.0)
-        self.run_smoothly()
-        self.assertEqual(0, self.stalls.clock_jumps_count)
-        for set_seconds[0] in (3600.0, 3601.0, 0.0):
-            self.run_smoothly()
-        self.assertEqual(2, self.stalls.clock_jumps_count)

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from hraft.server.join_client import PROGRESS_LOG_SECONDS
+from hraft.server.cluster.join_client import PROGRESS_LOG_SECONDS
 from hraft.storage.directory import DataDirectory, Identity
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until

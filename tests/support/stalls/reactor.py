@@ -27,7 +27,7 @@ from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
 import hraft
-from hraft.server.reactor import dispatch_events_directly
+from hraft.server.process.reactor import dispatch_events_directly
 
 STEP_SECONDS = 0.1e-6
 SYSTEM_CALL_STEPS_COUNT = 50

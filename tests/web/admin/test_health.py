@@ -12,7 +12,7 @@ from hraft.errors import DiskFull, NodeRemoved
 from hraft.http.site import HttpSite
 from hraft.node.health import STATE_DIFFERS, Alarm, Check
 from hraft.raft.types import Configuration
-from hraft.server.bootstrap import Bootstrap, DiscoveryReply
+from hraft.server.cluster.bootstrap import Bootstrap, DiscoveryReply
 from hraft.web.guard import Guard, Hosts
 from hraft.web.startup import StartupApi
 from tests.support.manual_thread import ManualThread

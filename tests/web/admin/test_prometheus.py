@@ -20,7 +20,7 @@ from hraft.net.certificates import Expiry
 from hraft.node.health import DISK_FULL, SPLIT_BRAIN, Alarm
 from hraft.node.service import NodeMetrics
 from hraft.raft.types import FollowerStatus
-from hraft.server.process import ReactorStalls
+from hraft.server.process.stalls import ReactorStalls
 from hraft.storage.files import DiskUse
 from hraft.web.admin.prometheus import METRICS
 from tests.support.counted_calls import calls_in

@@ -23,7 +23,7 @@ _MICROSECONDS = 1_000_000
 #: The exit reason is truncated to this size, because systemd ignores a notification of more than 4,096 bytes.
 _REASON_BYTES = 4000
 
-_log = Logger()
+_log = Logger("hraft.server.systemd")
 
 
 class SupervisorStatus(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraft.server.worker import WorkerThread, _Call
+from hraft.server.process.worker import WorkerThread, _Call
 
 
 class PatientReactor:
@@ -68,7 +68,7 @@ class OneThreadTests(SynchronousTestCase):
     def test_o13_a_hanging_disk_does_not_keep_the_process(self) -> None:
         """A thread that never comes back is left behind when the process ends."""
         script = (
-            "import threading; from hraft.server.worker import WorkerThread; "
+            "import threading; from hraft.server.process.worker import WorkerThread; "
             "thread = WorkerThread(None, 'writer'); thread(threading.Event().wait); thread.stop()"
         )
         done = subprocess.run([sys.executable, "-c", script], timeout=120, capture_output=True)

@@ -1,4 +1,4 @@
-"""The direct way of events, on a real epoll reactor. After a failure with a new Twisted, adapt `hraft.server.reactor`."""
+"""The direct way of events, on a real epoll reactor. After a failure with a new Twisted, adapt `hraft.server.process.reactor`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.python import context, log
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraft.server.reactor import dispatch_events_directly
+from hraft.server.process.reactor import dispatch_events_directly
 from tests.support.requirements import needs
 
 

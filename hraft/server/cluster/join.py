@@ -15,7 +15,7 @@ from hraft.node import NodeService
 from hraft.peers.interface import MemberChange
 
 if TYPE_CHECKING:
-    from hraft.server.join_client import JoinClient, ReportedMembers
+    from hraft.server.cluster.join_client import JoinClient, ReportedMembers
 
 JOIN_POLL_SECONDS = 0.05
 #: A node that is waiting for a leader logs a warning after this time. The delay doubles after each warning.
@@ -43,7 +43,7 @@ LEAVE_TIMEOUT_SECONDS = 8.0
 
 _NOT_UPDATED = "{node}: could not update its address to {raft_address} yet, retrying: {reason}"
 
-_log = Logger()
+_log = Logger("hraft.server.join")
 
 
 class ClusterJoin:

@@ -1,4 +1,4 @@
-"""Detects split brain: finds other clusters at the addresses in --join, and applies `hraft.server.split_brain_rule`.
+"""Detects split brain: finds other clusters at the addresses in --join, and applies `hraft.server.cluster.split_brain_rule`.
 
 A node polls each of its --join addresses for as long as it runs, because a different node can take over an address at any time.
 The response is a `ClusterClaim`, in which the polled node describes its cluster. If the claim describes another cluster, the
@@ -39,9 +39,9 @@ from hraft.node.health import SPLIT_BRAIN, Alarm
 from hraft.node.pause import STOPPING
 from hraft.peers.commands import UNSUPPORTED_REQUEST
 from hraft.peers.interface import ServingState, ShareSightings, Transport
-from hraft.server.restored_cluster import RestoredCluster
-from hraft.server.split_brain_messages import MANUAL, consequence, pause_reason, shutdown_advice
-from hraft.server.split_brain_rule import (
+from hraft.server.cluster.restored_cluster import RestoredCluster
+from hraft.server.cluster.split_brain_messages import MANUAL, consequence, pause_reason, shutdown_advice
+from hraft.server.cluster.split_brain_rule import (
     Action,
     action_after_restart,
     action_for,
@@ -52,7 +52,7 @@ from hraft.server.split_brain_rule import (
 )
 
 if TYPE_CHECKING:
-    from hraft.server.join_client import JoinClient
+    from hraft.server.cluster.join_client import JoinClient
 
 #: How often a node polls a --join address that does not respond or belongs to another cluster. It is also how often the node
 #: tells the other members about the other clusters that it has found.
@@ -71,7 +71,7 @@ CONNECT_SECONDS: Final = 2.0
 #: How often a starting node asks the other members whether they are serving clients, during the first CONNECT_SECONDS.
 CONNECT_INTERVAL_SECONDS: Final = 0.05
 
-_log = Logger()
+_log = Logger("hraft.server.split_brain")
 
 
 class Sighting(msgspec.Struct, frozen=True):

@@ -27,7 +27,7 @@ _PRIVATE_NAMES = ("_poller", "_selectables", "_doReadOrWrite", "_disconnectSelec
 #: buffer would require mapping and unmapping memory pages in every call.
 _EVENTS_COUNT = 8192
 
-_log = Logger()
+_log = Logger("hraft.server.reactor")
 
 
 def dispatch_events_directly(reactor: Any) -> None:

@@ -9,7 +9,7 @@ import tempfile
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraft.server.systemd import LOOK_SECONDS, NotifySocket, SupervisorStatus, SystemdNotifier, supervision
+from hraft.server.process.systemd import LOOK_SECONDS, NotifySocket, SupervisorStatus, SystemdNotifier, supervision
 from tests.support.requirements import needs_linux
 
 WAITING = SupervisorStatus(False, True, "waits")

@@ -15,7 +15,7 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 import hraft
-from hraft.server.log_format import log_observer_factory
+from hraft.server.process.log_format import log_observer_factory
 from hraft.testing import NodeProcess
 from tests.support.requirements import needs_posix
 

@@ -7,7 +7,7 @@ import pytest_twisted
 from twisted.internet.task import Clock, LoopingCall, deferLater
 
 from hraft.kv.commands import Set, encode_command
-from hraft.server import monotonic_reactor
+from hraft.server.process import monotonic_reactor
 from hraft.server.service import HraftService
 from tests.support.options import parse
 

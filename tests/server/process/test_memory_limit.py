@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from hraft.server.memory_limit import MemoryShares, memory_limit_bytes
 from hraft.server.options import parse_options
+from hraft.server.process.memory_limit import MemoryShares, memory_limit_bytes
 from hraft.server.service import HraftService
 from tests.support.manual_thread import NullReactor
 from tests.support.requirements import needs_posix
@@ -51,7 +51,7 @@ def test_the_limits_of_the_process_and_the_machine(tmp_path, monkeypatch, limite
 
 def test_the_manual_has_the_quotas():
     """Operators choose the memory by this table."""
-    page = (Path(__file__).resolve().parents[2] / "docs" / "capacity.md").read_text("utf-8").replace(",", "")
+    page = (Path(__file__).resolve().parents[3] / "docs" / "capacity.md").read_text("utf-8").replace(",", "")
     rows = re.findall(r"^\| (?:memory|quota) \|.*", page, re.MULTILINE)
     memories, quotas = (re.findall(r"(\d+) ([MG])iB", row) for row in rows)
     found = [MemoryShares(int(size) * MIB * (1024 if unit == "G" else 1)).quota_bytes // MIB for size, unit in memories]

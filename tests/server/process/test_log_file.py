@@ -11,7 +11,7 @@ from threading import Event
 
 import pytest
 
-from hraft.server.process import LOG_BACKLOG_LINES_COUNT, LogFile
+from hraft.server.process.log_file import LOG_BACKLOG_LINES_COUNT, LogFile
 from tests.support.requirements import needs_linux, needs_posix
 
 #: Only a defect takes so long.

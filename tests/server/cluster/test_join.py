@@ -13,8 +13,8 @@ from hraft.errors import ChangeRefused
 from hraft.net.addresses import Address
 from hraft.node.service import LeaderHint
 from hraft.raft.types import Configuration
-from hraft.server.join import SECONDS_AFTER_REJECTION, SECONDS_BETWEEN_REPORTS, SILENCE_SECONDS, ClusterJoin
-from hraft.server.join_client import JoinClient, JoinResponse
+from hraft.server.cluster.join import SECONDS_AFTER_REJECTION, SECONDS_BETWEEN_REPORTS, SILENCE_SECONDS, ClusterJoin
+from hraft.server.cluster.join_client import JoinClient, JoinResponse
 
 
 class _Member:

@@ -31,7 +31,7 @@ from typing import Final
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-_log = Logger()
+_log = Logger("hraft.server.garbage")
 
 #: Automatic garbage collection is disabled while the node has more clients (connections plus watches) than this.
 FEW_CLIENTS_COUNT: Final = 500

@@ -4,7 +4,7 @@ from threading import Thread
 
 import pytest
 
-from hraft.server.worker import (
+from hraft.server.process.worker import (
     BACKGROUND_BURST_SECONDS,
     BACKGROUND_PAUSE_SECONDS,
     BACKGROUND_REST_RATIO,

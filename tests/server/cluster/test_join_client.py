@@ -28,7 +28,7 @@ from hraft.cluster_identity import ClusterClaim, cluster_name
 from hraft.errors import AuthMissing, ChangeRefused, WrongPeer
 from hraft.net.addresses import Address, parse_target
 from hraft.net.sockets import http_hint
-from hraft.server.join_client import (
+from hraft.server.cluster.join_client import (
     FIRST_PAUSE_SECONDS,
     LONGEST_PAUSE_SECONDS,
     PROGRESS_LOG_SECONDS,

@@ -10,8 +10,8 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
-from hraft.server import garbage
-from hraft.server.garbage import CLIENT_BLOCKS_COUNT, FEW_CLIENTS_COUNT, MEMORY_INTERVAL_SECONDS, CollectionSchedule
+from hraft.server.process import garbage
+from hraft.server.process.garbage import CLIENT_BLOCKS_COUNT, FEW_CLIENTS_COUNT, MEMORY_INTERVAL_SECONDS, CollectionSchedule
 
 START_BLOCKS_COUNT = 300_000
 MANY_COUNT = 14_000

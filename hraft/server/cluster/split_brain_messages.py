@@ -7,7 +7,7 @@ from typing import Final
 
 from hraft.cluster_identity import ClusterClaim
 from hraft.node.health import RESTART_WARNING
-from hraft.server.split_brain_rule import Action, action_after_restart, is_in_use, is_related
+from hraft.server.cluster.split_brain_rule import Action, action_after_restart, is_in_use, is_related
 
 MANUAL: Final = "docs/split-brain.md"
 

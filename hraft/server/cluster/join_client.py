@@ -26,8 +26,8 @@ from hraft.limits import JOIN_TIMEOUT_SECONDS
 from hraft.member_names import name_of
 from hraft.net.addresses import Address, url_of
 from hraft.net.tls import explain_error
-from hraft.server.bootstrap import Bootstrap, Decision, DiscoveryReply
-from hraft.server.split_brain_rule import has_quorum
+from hraft.server.cluster.bootstrap import Bootstrap, Decision, DiscoveryReply
+from hraft.server.cluster.split_brain_rule import has_quorum
 
 T = TypeVar("T")
 
@@ -51,7 +51,7 @@ SECONDS_BETWEEN_ROUNDS: Final = 0.25
 #:   logged.
 _ERRORS_OF_MEMBERS: Final = ("not_found", "host_not_allowed")
 
-_log = Logger()
+_log = Logger("hraft.server.join_client")
 
 
 class JoinResponse(msgspec.Struct, frozen=True):

@@ -18,8 +18,8 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.net.addresses import Address
-from hraft.server.bootstrap import Bootstrap, Decision, DiscoveryReply
-from hraft.server.join_client import SECONDS_BETWEEN_ROUNDS, Ask, JoinClient, JoinResponse
+from hraft.server.cluster.bootstrap import Bootstrap, Decision, DiscoveryReply
+from hraft.server.cluster.join_client import SECONDS_BETWEEN_ROUNDS, Ask, JoinClient, JoinResponse
 
 IDS = ("a", "b", "c", "d")
 

@@ -3,7 +3,7 @@
 import pytest
 
 from hraft.cluster_identity import ClusterClaim
-from hraft.server.split_brain_rule import Action, action_for, has_quorum, is_other_cluster
+from hraft.server.cluster.split_brain_rule import Action, action_for, has_quorum, is_other_cluster
 
 SERVE, PAUSE, SHUT_DOWN = Action.SERVE, Action.PAUSE, Action.SHUT_DOWN
 #: The fingerprints of clusters that come from the same data begin with the same 16 characters.
