@@ -56,7 +56,7 @@ class ObserveStream(LongLivedStream):
 
     def resumed(self) -> None:
         if self._observation is not None:
-            self._observation.has_room()
+            self._observation.resume_sending()
 
     def closed(self) -> None:
         super().closed()

@@ -45,7 +45,7 @@ class WatchStream(LongLivedStream):
         return self._stream.is_full
 
     def resumed(self) -> None:
-        self.hub.outlet_has_room(self)
+        self.hub.resume_outlet(self)
 
     def closed(self) -> None:
         super().closed()

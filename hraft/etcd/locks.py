@@ -166,8 +166,8 @@ def before_observing(service: EtcdService, message: LeaderRequest) -> Plan[int]:
 class Observation:
     """Sends the current leader of an election, and changes of the leader or its value, to one stream.
 
-    This class stands in for the watch hub: the stream calls `is_full`, `has_room` and `remove` here, as a watch stream would call
-    them on `Hub`.
+    This class stands in for the watch hub: the stream calls `pause_sending`, `resume_sending` and `remove` here, as a watch
+    stream would call them on `Hub`.
 
     `encoded` is a function that encodes one response. `last` is a function that returns the stream's final message for an error.
     The observation counts against the watch limit of `hub`: the limit for gRPC watches if `shares_outlet` is true, and the limit
@@ -239,10 +239,10 @@ class Observation:
         self.remove()
         stream.end(last(error))
 
-    def is_full(self, _: object = None) -> None:
+    def pause_sending(self, _: object = None) -> None:
         """Ignore the notice that the stream's buffer is full. `send` in `begin` checks the stream before each message."""
 
-    def has_room(self, _: object = None) -> None:
+    def resume_sending(self, _: object = None) -> None:
         room, self._room = self._room, None
         if room is not None and not room.called:
             room.callback(None)

@@ -69,7 +69,7 @@ class ConnectionPriority(IntEnum):
     #: The client has made a request, but none that earns a higher priority. A higher priority can also drop back to this one.
     ASKED = 1
     #: The connection is busy or closing, and its client is not known to be authenticated. A connection never stores this value;
-    #: only its `turn` property returns it.
+    #: only its `eviction_rank` property returns it.
     UNKNOWN = 2
     #: A user has been served data, such as keys.
     SERVED = 3
@@ -147,7 +147,7 @@ def _any_of(patterns: Iterable[bytes]) -> re.Pattern[bytes]:
 
 class _Connection(Protocol):
     @property
-    def turn(self) -> tuple[ConnectionPriority, float] | None: ...
+    def eviction_rank(self) -> tuple[ConnectionPriority, float] | None: ...
 
 
 C = TypeVar("C", bound=_Connection)
@@ -197,11 +197,11 @@ class IdleConnections(Generic[C]):
         queue = self._queues[standing]
         while queue:
             connection = next(iter(queue))
-            turn = connection.turn
-            if turn is not None and turn[0] is standing:
-                return connection, turn[1]
+            eviction_rank = connection.eviction_rank
+            if eviction_rank is not None and eviction_rank[0] is standing:
+                return connection, eviction_rank[1]
             del queue[connection]
             # Move the connection to the UNKNOWN queue here. To keep requests cheap, connections do not report this change.
-            if turn is not None and turn[0] is UNKNOWN:
+            if eviction_rank is not None and eviction_rank[0] is UNKNOWN:
                 self._queues[UNKNOWN][connection] = None
         return None

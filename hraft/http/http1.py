@@ -369,7 +369,7 @@ class HttpConnection(protocol.Protocol):
             self.transport.resumeProducing()
 
     @property
-    def turn(self) -> tuple[ConnectionPriority, float] | None:
+    def eviction_rank(self) -> tuple[ConnectionPriority, float] | None:
         """The connection's priority and the time since when it is idle, or None if it must not be closed to make room.
 
         The site uses this at its connection limit, to choose the connection that a new client replaces.

@@ -354,12 +354,12 @@ class Http2Connection(protocol.Protocol):
         self._memory.hold(self, 0)
 
     @property
-    def turn(self) -> tuple[ConnectionPriority, float] | None:
+    def eviction_rank(self) -> tuple[ConnectionPriority, float] | None:
         """The connection's priority and the time since when it is idle, or None if it must not be closed to make room.
 
-        As with `HttpConnection.turn`, the result is None for a guest (a connection accepted beyond the limit). It is also None
-        while the connection is busy or closing, if its priority is at least SERVED or a user's call is being answered. If
-        authentication is off, it is None for every busy or closing connection.
+        As with `HttpConnection.eviction_rank`, the result is None for a guest (a connection accepted beyond the limit). It is
+        also None while the connection is busy or closing, if its priority is at least SERVED or a user's call is being answered.
+        If authentication is off, it is None for every busy or closing connection.
         """
         if self._is_guest:
             return None

@@ -120,7 +120,7 @@ class HttpSite(ServerFactory):
     def _finish(self, connections: list[Connection]) -> Steps[None]:
         for connection in connections:
             if connection in self._connections or connection in self._guests:
-                connection.finish(self._is_fresh(connection.turn))
+                connection.finish(self._is_fresh(connection.eviction_rank))
                 yield
 
     def drained(self) -> Deferred[None]:
@@ -230,9 +230,11 @@ class HttpSite(ServerFactory):
                 return True
         return False
 
-    def _is_fresh(self, turn: tuple[ConnectionPriority, float] | None) -> bool:
+    def _is_fresh(self, eviction_rank: tuple[ConnectionPriority, float] | None) -> bool:
         """Return whether a client is so new that its first request may not have been read yet."""
-        return turn is not None and turn[0] is NEW and self.clock.seconds() - turn[1] < HTTP_GRACE_SECONDS
+        return (
+            eviction_rank is not None and eviction_rank[0] is NEW and self.clock.seconds() - eviction_rank[1] < HTTP_GRACE_SECONDS
+        )
 
     def acceptableProtocols(self) -> list[bytes]:
         """Return the protocols to offer through ALPN, in order of preference. Used when a Twisted endpoint provides the TLS.

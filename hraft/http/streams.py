@@ -67,9 +67,9 @@ _ListenerT = TypeVar("_ListenerT", contravariant=True)
 class Hub(Protocol[_ListenerT]):
     """Sends events to `EventStream`s. The hub identifies each stream by a listener object of its own type."""
 
-    def is_full(self, listener: _ListenerT, /) -> None: ...
+    def pause_sending(self, listener: _ListenerT, /) -> None: ...
 
-    def has_room(self, listener: _ListenerT, /) -> None: ...
+    def resume_sending(self, listener: _ListenerT, /) -> None: ...
 
     def remove(self, listener: _ListenerT, /) -> None: ...
 
@@ -142,13 +142,13 @@ class EventStream(Generic[ListenerT]):
     def pauseProducing(self) -> None:
         self.is_full = True
         if self._listener is not None:
-            self._hub.is_full(self._listener)
+            self._hub.pause_sending(self._listener)
 
     def resumeProducing(self) -> None:
         self.is_full = False
         self._send_rest()
         if self._listener is not None and not self.is_full:
-            self._hub.has_room(self._listener)
+            self._hub.resume_sending(self._listener)
 
     def stopProducing(self) -> None:
         """Leave the hub and free the current message, because the stream has ended or the client has disconnected."""

@@ -47,11 +47,11 @@ class Capacity:
     def __init__(self, environment: Environment, node: RaftNode, applier: Applier, alarms: Alarms) -> None:
         timing = environment.timing
         self._node_id = environment.node_id
-        self._precautions = environment.precautions
+        self._background_checks = environment.background_checks
         self._silent_ticks = max(timing.election_timeout_ticks, SILENT_SECONDS / timing.tick_seconds)
         self._clock = environment.clock
         self._transport = environment.transport
-        self._quota = environment.precautions.quota
+        self._quota = environment.background_checks.quota
         self._node = node
         self._applier = applier
         self._alarms = alarms
@@ -168,7 +168,7 @@ class Capacity:
         # A leader whose own disk is full also rejects writes, until another voter has taken over the leadership.
         own = self._alarms.get(DISK_FULL)
         reason = self.disks_reason or (own and own.detail)
-        if reason and not self._precautions.frees_room(command):
+        if reason and not self._background_checks.frees_room(command):
             raise DiskFull(f"{reason}; writes are rejected until there is more, but deletes are accepted")
 
     @property
@@ -211,7 +211,7 @@ class LogGrowth:
     """
 
     def __init__(self, environment: Environment, node: RaftNode, applier: Applier) -> None:
-        self._limit_bytes = environment.precautions.log_growth_bytes
+        self._limit_bytes = environment.background_checks.log_growth_bytes
         self._state = node.state
         self._applier = applier
         #: The last index covered by the snapshot that is being written or loaded, or None if there is no such snapshot.

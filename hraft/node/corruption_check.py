@@ -66,7 +66,7 @@ class StateHasher:
         self._next_slice: IDelayedCall | None = None
         self._applier = applier
         self._run_in_background = environment.run_in_background
-        self._release = f"{environment.precautions.release}/{_LINES}"
+        self._release = f"{environment.background_checks.release}/{_LINES}"
         self._index = 0
         self._is_taken = False
         self._status = NEVER
@@ -174,7 +174,7 @@ class CorruptionCheck:
         self._node_id = environment.node_id
         self._transport = environment.transport
         self._alarms = alarms
-        self._interval_seconds = environment.precautions.check_interval_seconds
+        self._interval_seconds = environment.background_checks.check_interval_seconds
         self._hashing = StateHasher(environment, applier, events)
         self._events = events
         self._must_warn = getattr(applier.state_machine, "canonical_lines", None) is None

@@ -57,7 +57,7 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     ticked: Callable[[], None] = lambda: None
     timing: Timing = Timing()
     snapshot_policy: SnapshotPolicy = SnapshotPolicy()
-    precautions: BackgroundChecks = BackgroundChecks()
+    background_checks: BackgroundChecks = BackgroundChecks()
     #: The feature level (version of the log's command format) to which this node raises its cluster without being asked. The
     #: simulator lowers it to imitate nodes of earlier releases.
     feature_level: int = FEATURE_LEVEL

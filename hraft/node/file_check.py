@@ -36,7 +36,7 @@ class FileCheck:
 
     def _check(self) -> None:
         self._environment.storage.check_files()
-        if (check_directory := self._environment.precautions.check_directory) is not None:
+        if (check_directory := self._environment.background_checks.check_directory) is not None:
             check_directory()
 
     def _passed(self, _: object) -> None:

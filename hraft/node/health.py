@@ -294,10 +294,10 @@ class DiskSpace:
     def __init__(self, environment: Environment, alarms: Alarms, checked: Callable[[], None] = lambda: None) -> None:
         """`checked()` is called after each successful measurement, and when the disk becomes full or has room again."""
         self._checked = checked
-        precautions = environment.precautions
+        background_checks = environment.background_checks
         self._node_id = environment.node_id
-        self._disk_use = precautions.disk_use
-        self.reserve_bytes = precautions.disk_reserve_bytes
+        self._disk_use = background_checks.disk_use
+        self.reserve_bytes = background_checks.disk_reserve_bytes
         self._run_in_writer = environment.run_in_writer
         self._alarms = alarms
         self._looking = LoopingCall(self._look)

@@ -515,7 +515,7 @@ class DeadMemberRemoval:
         self._node = node
         self._wake = wake
         self._events = events
-        self._after_seconds = environment.precautions.reap_after_seconds
+        self._after_seconds = environment.background_checks.reap_after_seconds
         self._silent_ticks = environment.timing.election_timeout_ticks
         #: The term in which the times below were measured. They are reset in each new term.
         self._term = 0

@@ -187,10 +187,10 @@ class Applier:
         # Use the state's size at the last snapshot, or its current size if that is smaller. After keys are deleted, a snapshot
         # then comes sooner and frees disk space.
         state_bytes = min(self._snapshot_state_bytes, self._state_bytes())
-        return self.bytes_since_snapshot >= min(state_bytes, self._environment.precautions.longest_log_bytes)
+        return self.bytes_since_snapshot >= min(state_bytes, self._environment.background_checks.longest_log_bytes)
 
     def _state_bytes(self) -> int:
-        quota = self._environment.precautions.quota
+        quota = self._environment.background_checks.quota
         return 0 if quota is None else quota.size_bytes(self.state_machine)
 
     def _use_configuration(self, configuration: Configuration) -> None:
@@ -358,7 +358,7 @@ class Compaction:
         if self._is_stopped or snapshot.index <= node.status().snapshot_index:
             return None
         first_index = node.first_index_to_keep(policy.kept_entries_count, policy.kept_bytes, snapshot.index)
-        needed_bytes = self._environment.precautions.needed_log_bytes
+        needed_bytes = self._environment.background_checks.needed_log_bytes
         needed_index = node.first_index_needed(snapshot.index, NEEDED_ENTRIES_COUNT, needed_bytes)
         node.compacted(snapshot, min(first_index, needed_index))
         self._events.snapshot_taken(snapshot)

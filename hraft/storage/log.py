@@ -378,7 +378,7 @@ def _is_padding(data: bytes, offset: int) -> bool:
 # --- writing ----------------------------------------------------------------------------------------
 
 
-class Journal:
+class LogAppender:
     """Appends batches to the log that `read_log` returned. Not thread-safe.
 
     Methods raise StorageFull if the disk is full and nothing of the batch remains on it. They raise StorageFailed or OSError if

@@ -77,10 +77,12 @@ def test_a_guest_cannot_stay(start):
 
 
 def test_a_newcomer_does_not_look_at_all_connections(monkeypatch):
-    served, looks, turn = SiteHarness(connections_count=200), [], HttpConnection.turn.fget
+    served, looks, eviction_rank = SiteHarness(connections_count=200), [], HttpConnection.eviction_rank.fget
     for _ in range(201):
         ask(served, READ)
-    monkeypatch.setattr(HttpConnection, "turn", property(lambda connection: looks.append(1) or turn(connection)))
+    monkeypatch.setattr(
+        HttpConnection, "eviction_rank", property(lambda connection: looks.append(1) or eviction_rank(connection))
+    )
     for _ in range(10):
         ask(served, READ)
     assert len(looks) <= 20

@@ -600,7 +600,9 @@ async def test_a_half_closed_socket() -> None:
     await connectProtocol(TCP4ClientEndpoint(reactor, "127.0.0.1", port.getHost().port), client)
     client.transport.write(get("/v1/kv/a"))
     client.transport.loseWriteConnection()
-    while not (client.closed or any(connection.turn and connection.turn[0] for connection in served.site._connections)):
+    while not (
+        client.closed or any(connection.eviction_rank and connection.eviction_rank[0] for connection in served.site._connections)
+    ):
         await deferLater(reactor, 0)
     served.node.asked[0].answer.callback(1)
     await closed

@@ -118,7 +118,7 @@ def test_a_backup_has_no_later_change(machine: type[Total], is_simulated: bool) 
 
 @with_yield
 def test_writes_during_a_comparison_raise_no_alarm(machine: type[Total]) -> None:
-    cluster = cluster_of(machine, 2, precautions=CHECKED)
+    cluster = cluster_of(machine, 2, background_checks=CHECKED)
     delay_background(cluster.followers()[0])
     service = cluster.the_leader().service
     for _ in range(30):
@@ -165,7 +165,7 @@ def test_an_exception_only_skips_the_comparison(method: Any, caplog: pytest.LogC
     class Failing(Total):
         canonical_lines = method
 
-    cluster = cluster_of(Failing, 2, precautions=CHECKED)
+    cluster = cluster_of(Failing, 2, background_checks=CHECKED)
     service = cluster.the_leader().service
     cluster.run(3.0)
     assert [[], []] == [member.halted for member in cluster.members.values()]
@@ -203,7 +203,7 @@ def test_an_incomplete_backup_fails() -> None:
 def test_each_of_several_members_warns_once_if_it_cannot_compare(
     machine: Any, warned: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
-    cluster = cluster_of(machine, precautions=CHECKED)
+    cluster = cluster_of(machine, background_checks=CHECKED)
     cluster.run(1.0)
     assert [] == caplog.messages
     for _ in range(2):
@@ -213,7 +213,7 @@ def test_each_of_several_members_warns_once_if_it_cannot_compare(
 
 
 def test_the_alarm_names_the_usual_causes() -> None:
-    cluster = cluster_of(Yielding, 2, precautions=CHECKED)
+    cluster = cluster_of(Yielding, 2, background_checks=CHECKED)
     service = cluster.followers()[0].service
     service.state_machine.total = 1
     with capturedLogs() as events:

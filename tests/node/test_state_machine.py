@@ -239,7 +239,7 @@ class GrowingState:
         environment = environment_for(
             clock=clock,
             snapshot_policy=SnapshotPolicy(entries_count, log_bytes=1_000),
-            precautions=BackgroundChecks(quota=quota, longest_log_bytes=longest_log_bytes),
+            background_checks=BackgroundChecks(quota=quota, longest_log_bytes=longest_log_bytes),
         )
         self.applier = Applier(
             environment, RecordingMachine(clock), Proposals(ResponseScheduler(clock)), lambda: None, EventLog("node0")

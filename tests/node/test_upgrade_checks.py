@@ -27,7 +27,9 @@ def submit(cluster, member, command):
 @pytest.fixture
 def cluster():
     """Three members at feature level 1. The leader checks no command, and `node1` is upgraded."""
-    made = Cluster(feature_level=1, precautions=BackgroundChecks(level_depends_on_state=level_depends_on_state)).bootstrap(3)
+    made = Cluster(feature_level=1, background_checks=BackgroundChecks(level_depends_on_state=level_depends_on_state)).bootstrap(
+        3
+    )
     made.members["node0"].service.check = lambda command: None
     restart_upgraded(made.members["node1"])
     made.settle()

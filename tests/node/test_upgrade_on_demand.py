@@ -17,7 +17,7 @@ STAMPED = stamped(Set(b"a", b"1"), set_command("a", "1"), "ada", 7)
 
 @pytest.fixture
 def cluster():
-    return Cluster(feature_level=SUPPORTED_LEVEL, precautions=BackgroundChecks(raises_level=starts_history)).bootstrap(3)
+    return Cluster(feature_level=SUPPORTED_LEVEL, background_checks=BackgroundChecks(raises_level=starts_history)).bootstrap(3)
 
 
 def level_in_log(member):

@@ -92,7 +92,7 @@ class Member:
 
     def start(self, **options: Any) -> NodeService:
         clock = self.cluster.clock
-        quota = {**self.options, **options}.get("precautions", BackgroundChecks()).quota
+        quota = {**self.options, **options}.get("background_checks", BackgroundChecks()).quota
         told = {"feature_level": self.feature_level, "quota_bytes": quota and quota.limit_bytes}
         identity = PeerIdentity(CLUSTER_ID, self.node_id, f"{self.node_id}:11000", **told)
         self.transport = self.cluster.network.transport(identity, self.address)

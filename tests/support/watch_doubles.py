@@ -111,7 +111,7 @@ class FakeStream:
         if self.room_bytes is not None and self.unread_bytes >= self.room_bytes:
             self.is_full = True
             if self.watcher is not None:
-                self.hub.is_full(self.watcher)
+                self.hub.pause_sending(self.watcher)
 
     def end(self, last: bytes) -> None:
         assert self.ended_with is None
@@ -123,7 +123,7 @@ class FakeStream:
         if self.is_full:
             self.is_full = False
             if self.watcher is not None:
-                self.hub.has_room(self.watcher)
+                self.hub.resume_sending(self.watcher)
 
     @property
     def reason(self) -> str:

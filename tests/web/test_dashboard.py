@@ -114,11 +114,11 @@ class FakePage:
 
     def stand_still(self) -> None:
         self.is_full = True
-        self.feed.is_full(self.page)
+        self.feed.pause_sending(self.page)
 
     def read_on(self) -> None:
         self.is_full = False
-        self.feed.has_room(self.page)
+        self.feed.resume_sending(self.page)
 
     def told(self) -> list[tuple[str, Any]]:
         """Since the last look."""

@@ -399,9 +399,9 @@ class SimulatedNode:
                 thread.stall()
         state_machine = ObservedStateMachine(self, world.application.make_state_machine())
         is_store = isinstance(state_machine.inner, KeyValueStore)
-        precautions = BackgroundChecks(shape.check_interval_seconds, quota=world.quota)
+        background_checks = BackgroundChecks(shape.check_interval_seconds, quota=world.quota)
         if is_store and self.feature_level >= JOURNAL_LEVEL:
-            precautions = msgspec.structs.replace(precautions, raises_level=starts_history)
+            background_checks = msgspec.structs.replace(background_checks, raises_level=starts_history)
         environment = Environment(
             clock=process,
             node_id=self.node_id,
@@ -418,7 +418,7 @@ class SimulatedNode:
             halt=partial(self._halted, process),
             timing=shape.timing,
             snapshot_policy=shape.snapshot_policy,
-            precautions=precautions,
+            background_checks=background_checks,
             feature_level=min(self.feature_level, FEATURE_LEVEL),
         )
         service = NodeService(

@@ -177,9 +177,9 @@ class Store(Protocol):
 
 
 class Stream(Protocol):
-    """The connection of one watcher. It calls `Hub.is_full` when its write buffer fills, and `Hub.has_room` when it drains.
+    """The connection of one watcher. It calls `Hub.pause_sending` when its write buffer fills, and `Hub.resume_sending` when it drains.
 
-    A stream that shares its write buffer with other watchers calls neither method. It calls `Hub.outlet_has_room` when the buffer
+    A stream that shares its write buffer with other watchers calls neither method. It calls `Hub.resume_outlet` when the buffer
     drains.
     """
 
@@ -334,7 +334,7 @@ class Hub:
         Call `check` first.
 
         `outlet` identifies a write buffer that several watchers share, such as a gRPC stream. When it is full, it is full for all
-        these watchers. Their streams call `outlet_has_room` when it drains, and do not call `is_full` or `has_room`.
+        these watchers. Their streams call `resume_outlet` when it drains, and do not call `pause_sending` or `resume_sending`.
         """
         if self._watchers:
             self._deliver()
@@ -363,7 +363,7 @@ class Hub:
         if self._behind.pop(watcher, self) is not self:
             # If the removed watcher shared a write buffer (outlet), it had the turn to write to that buffer. Pass the turn on to
             # the next watcher that waits for the buffer.
-            self.outlet_has_room(watcher.outlet)
+            self.resume_outlet(watcher.outlet)
         self._ahead.pop(watcher, None)
         self._full.pop(watcher, None)
         self._leave(watcher)
@@ -384,23 +384,23 @@ class Hub:
         self.catching_up.stop()
         self._deliver()
 
-    def is_full(self, watcher: Watcher) -> None:
+    def pause_sending(self, watcher: Watcher) -> None:
         """Stop sending to a watcher whose write buffer is full, and start the timeout for a client that does not read.
 
-        While a large message is being sent, the buffer can drain and fill again without a call of `has_room`. This method is then
-        called again, which restarts the timeout.
+        While a large message is being sent, the buffer can drain and fill again without a call of `resume_sending`. This method
+        is then called again, which restarts the timeout.
         """
         if watcher in self._watchers:
             self._leave(watcher)
             self._full[watcher] = None
             watcher.full_since_seconds = self.clock.seconds()
 
-    def has_room(self, watcher: Watcher) -> None:
+    def resume_sending(self, watcher: Watcher) -> None:
         """Resume sending to a watcher whose write buffer has drained, in a later event loop iteration."""
         if self._full.pop(watcher, self) is not self:
             self._wait(watcher)
 
-    def outlet_has_room(self, outlet: Hashable) -> None:
+    def resume_outlet(self, outlet: Hashable) -> None:
         """Resume sending to the watcher that has waited longest for a shared write buffer, in a later event loop iteration.
 
         After that watcher has been served, the next waiting watcher is resumed, as long as the buffer is not full.
@@ -587,7 +587,7 @@ class Hub:
                 if watcher in self._watchers:
                     self._continue(watcher)
                 if not watcher.stream.is_full:
-                    self.outlet_has_room(watcher.outlet)
+                    self.resume_outlet(watcher.outlet)
             yield
 
     def _continue(self, watcher: Watcher) -> None:
@@ -598,7 +598,7 @@ class Hub:
         waits for the end of a delivery round if it is ahead.
         """
         if watcher.outlet is None and watcher.stream.is_full:
-            self.is_full(watcher)
+            self.pause_sending(watcher)
         elif watcher.position < self._target:
             self._wait(watcher)
         elif watcher.position == self._position:

@@ -197,7 +197,7 @@ class CrowdTests(LastingTestCase):
         hub: Any = self.served.api.http2.hub
         [(outlet, queue)] = hub._queues.items()
         first = next(iter(queue))
-        hub.outlet_has_room(outlet)
+        hub.resume_outlet(outlet)
         hub.remove(first)
         self.assertEqual(1, len(hub._behind))
         self.assertEqual(3, len(self.responses(number)))

@@ -108,7 +108,7 @@ class Node:
     def kill(self):
         """End the node without any more writes."""
         storage = self.service.node._environment.storage
-        storage._journal.close(trim=False)
+        storage._appender.close(trim=False)
         self.service._close_all()
 
 
@@ -332,7 +332,7 @@ def test_an_idle_node_stops_before_it_writes_into_a_segment_that_an_equal_copy_h
 
 def test_writes_do_not_make_a_node_check_all_files_more_often(tmp_path, monkeypatch):
     node, check = Node(tmp_path / "node").run(1), Mock()
-    monkeypatch.setattr("hraft.storage.log.Journal.check_files", check)
+    monkeypatch.setattr("hraft.storage.log.LogAppender.check_files", check)
     began_seconds = node.reactor.seconds()
     node.write(30).kill()
     assert 0 < check.call_count <= node.reactor.seconds() - began_seconds + 1

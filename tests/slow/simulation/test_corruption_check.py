@@ -42,7 +42,7 @@ class CorruptionCheckTests(TestCase):
     nodes_count = 3
 
     def setUp(self) -> None:
-        self.cluster = Cluster(seed=8, precautions=CHECKED).bootstrap(self.nodes_count)
+        self.cluster = Cluster(seed=8, background_checks=CHECKED).bootstrap(self.nodes_count)
         self.cluster.write("a", "1")
         self.cluster.settle()
 
@@ -172,7 +172,7 @@ class CorruptionCheckTests(TestCase):
         """Different releases may serialize the same state differently, so different hashes prove nothing."""
         other = self.cluster.followers()[0]
         other.crash()
-        other.start(precautions=BackgroundChecks(check_interval_seconds=5.0, release="2"))
+        other.start(background_checks=BackgroundChecks(check_interval_seconds=5.0, release="2"))
         self.cluster.settle()
         spoil(other)
         self.cluster.run(21.0)
@@ -201,7 +201,7 @@ class CorruptionCheckTests(TestCase):
 class TwoMembersTests(TestCase):
     def test_both_of_two_differing_members_are_reported(self) -> None:
         """Without a majority, the correct state is unknown."""
-        cluster = Cluster(seed=8, precautions=CHECKED).bootstrap(2)
+        cluster = Cluster(seed=8, background_checks=CHECKED).bootstrap(2)
         cluster.write("a", "1")
         cluster.settle()
         spoil(cluster.followers()[0])
@@ -216,7 +216,7 @@ class TwoMembersTests(TestCase):
 class HashingTests(TestCase):
     def test_an_index_that_is_past(self) -> None:
         """A member answers "passed" if it is already beyond the requested index, also if a snapshot made it skip that index."""
-        cluster = Cluster(seed=2, precautions=CHECKED, snapshot_policy=EAGER).bootstrap(3)
+        cluster = Cluster(seed=2, background_checks=CHECKED, snapshot_policy=EAGER).bootstrap(3)
         slow = cluster.followers()[0]
         running = slow.service._runtime
         assert running is not None

@@ -100,7 +100,7 @@ class RemovalTests(SynchronousTestCase):
 
 class ReapingTests(SynchronousTestCase):
     def reaping(self, voters_count: int, after_seconds: float | None = 20.0) -> Cluster:
-        return Cluster(precautions=BackgroundChecks(reap_after_seconds=after_seconds)).bootstrap(voters_count)
+        return Cluster(background_checks=BackgroundChecks(reap_after_seconds=after_seconds)).bootstrap(voters_count)
 
     def voters(self, cluster: Cluster) -> list[str]:
         return sorted(cluster.the_leader().service.status().configuration.voters)

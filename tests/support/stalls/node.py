@@ -49,7 +49,7 @@ class Node:
         reactor: Any = EPollReactor(slowdown, counts_copies)
         self.reactor, self.work = reactor, Work()
         quota = Quota(1 << 40, attrgetter("size_bytes"), most_growth_bytes, may_grow)
-        self.cluster = Cluster(precautions=BackgroundChecks(quota=quota), timing=Timing(election_timeout_ticks=100))
+        self.cluster = Cluster(background_checks=BackgroundChecks(quota=quota), timing=Timing(election_timeout_ticks=100))
         self.cluster.clock, self.cluster.network = reactor, Network(reactor, Random(1))
         self.service = service = self._start("node0", bootstrap=True)
         self.site = site = HttpSite(SimpleNamespace(cluster=b""), reactor)

@@ -107,7 +107,7 @@ class Outlet:
 
     def read(self):
         self.unread_count = 0
-        self.hub.outlet_has_room(self)
+        self.hub.resume_outlet(self)
 
 
 class SharedStream:
