@@ -10,6 +10,7 @@ know the rule that the nodes apply. It writes a new key at every node again and 
 5. A node that has shut down never serves again, although a supervisor restarts each node after any exit code.
 6. A single restore or recovery that no client has used yields to a majority of the old cluster, without an operator.
 7. If the operator keeps a cluster by recovering it, one slip in doctor's steps loses none of that cluster's writes.
+8. A first node without --join that has lost its directory does not serve beside the old nodes that reach it at its start.
 """
 
 from __future__ import annotations
@@ -118,7 +119,7 @@ def all_cases():
             continue
         if joins == "mixed" and not (EMPTY in directories and directories[0] in NEW_CLUSTERS):
             continue
-        if joins == "first" and directories[0] == EMPTY:  # That node would create an unrelated cluster.
+        if joins == "first" and directories[0] == EMPTY:  # That node creates an unrelated cluster. These cases follow below.
             continue
         # Without old nodes, only the order and the partitions make the cases differ.
         for draw in range(1 if OLD in directories else 3):
@@ -130,6 +131,9 @@ def all_cases():
             cases.append(Case(directories, old_count, old_nodes, order, pause_seconds, sides, joins, is_written, kept))
     for directories, old_nodes, kept, slip in product(("Voo", "Roo", "Voo--"), ("cut", "offline"), (0, -1), SLIPS):
         cases.append(Case(directories, 3, old_nodes, tuple(range(len(directories))), kept=kept, slip=slip))
+    for directories, old_nodes, is_written in product(("-oo", "-oooo"), OLD_NODES, (True, False)):
+        order = tuple(range(len(directories)))
+        cases.append(Case(directories, len(directories), old_nodes, order, joins="first", is_written=is_written))
     return list(dict.fromkeys(cases))
 
 
@@ -315,6 +319,9 @@ def check(case: Case, old: Path, folder: Path) -> None:
                 run.start(number)
                 run.run(case.pause_seconds, case.is_written)
         run.run(PATIENCE_SECONDS, case.is_written)
+        if case.joins == "first" and case.directories[0] == EMPTY:
+            _check_lost_first_node(case, run)
+            return
         _check_outcome(case, run, folder)
         if COPIED not in case.directories:  # Copies of a directory have the same name, so a client cannot tell them apart.
             assert sorted(set(run.client_revisions)) == run.client_revisions, "a client has gone back behind its own write"
@@ -361,6 +368,21 @@ def _check_second_recovery(case, run, folder, kept, others):
         run.run(PATIENCE_SECONDS - 1.0)
     [serving] = run.run(1.0)
     run.assert_has_all_writes(kept, run.clusters()[serving][0])
+
+
+def _check_lost_first_node(case, run):
+    new, old = run.cluster_of(0), run.cluster_of(1)
+    has_served_alone = case.old_nodes == "lost" or (case.is_written and case.old_nodes not in ("running", "restarted"))
+    serving = run.run(15.0)
+    assert has_served_alone == (new in serving)
+    if old is not None:
+        assert old in serving, "the old cluster was stopped"
+        assert run.process(0).service.node.alarms.get("split_brain"), "the first node does not report the old cluster"
+        run.assert_has_all_writes(old, 1)
+    run.stop(run.supervised - {0})
+    run.run(PATIENCE_SECONDS)
+    assert {new} == run.run(1.0), "the cluster that the operator has kept does not serve"
+    run.assert_has_all_writes(new, 0)
 
 
 def _check_outcome(case, run, folder):

@@ -59,21 +59,26 @@ class RestoredCluster:
             return True
         status = self._node.status()
         has_other_members = len(status.configuration.members) > 1 or bool(status.configuration.removed)
-        commands = self._node._commands_after(self._unused_index)
-        if has_other_members or commands is None or any(map(self._is_from_client, commands)):
+        if has_other_members or has_client_writes(self._node, self._unused_index):
             self._unused_index = None
             return True
         self._unused_index = status.last.index
         return False
 
-    def _is_from_client(self, command: bytes) -> bool:
-        """Return whether a client may have sent this command.
 
-        Return False only for the commands that the leader writes on its own, to expire the restored leases and keys.
-        """
-        if not isinstance(self._node.state_machine, KeyValueStore):
-            return True
-        try:
-            return not isinstance(decode_command(command), AdvanceTime | ExpireLeases)
-        except BadCommand:
-            return True
+def has_client_writes(node: NodeService, after_index: int) -> bool:
+    """Return whether a client may have written after a log index. That is assumed if a snapshot has replaced these entries."""
+    commands = node._commands_after(after_index)
+    if commands is None:
+        return True
+    if not isinstance(node.state_machine, KeyValueStore):
+        return bool(commands)
+    return any(map(_is_from_client, commands))
+
+
+def _is_from_client(command: bytes) -> bool:
+    """Return False only for the store's commands that the leader writes on its own, to expire leases and keys."""
+    try:
+        return not isinstance(decode_command(command), AdvanceTime | ExpireLeases)
+    except BadCommand:
+        return True

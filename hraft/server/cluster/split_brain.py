@@ -15,7 +15,8 @@ When a pause ends, the other cluster has disappeared, but its directories may ha
 remembers the addresses of that cluster, and reports them in its claim until members of its own cluster respond there, or until it
 restarts. During that time, `hraft doctor` reports that a split brain has ended.
 
-A node acts only on addresses from the members' command lines, so a request from an outsider cannot stop it.
+A node acts only on addresses from the members' command lines, so a request from an outsider cannot stop it. The one exception is
+a new cluster of one node without --join, which `hraft.server.cluster.foreign_dials` can pause.
 """
 
 from __future__ import annotations
@@ -39,8 +40,9 @@ from hraft.node.health import SPLIT_BRAIN, Alarm
 from hraft.node.pause import STOPPING
 from hraft.peers.commands import UNSUPPORTED_REQUEST
 from hraft.peers.interface import ServingState, ShareSightings, Transport
+from hraft.server.cluster.foreign_dials import ForeignDials
 from hraft.server.cluster.restored_cluster import RestoredCluster
-from hraft.server.cluster.split_brain_messages import MANUAL, consequence, pause_reason, shutdown_advice
+from hraft.server.cluster.split_brain_messages import MANUAL, consequence, foreign_dial_message, pause_reason, shutdown_advice
 from hraft.server.cluster.split_brain_rule import (
     Action,
     action_after_restart,
@@ -105,6 +107,7 @@ class SplitBrainMonitor:
         new_client: Callable[[tuple[Address, ...]], JoinClient],
         paused: Callable[[], None],
         shut_down: Callable[[str, str | None], None],
+        is_founding: bool,
     ) -> None:
         """Create a monitor. The node serves no clients until `start` has been called and the first check allows it.
 
@@ -114,6 +117,8 @@ class SplitBrainMonitor:
 
         `shut_down(reason, superseded_by)` must end the process. If the other cluster comes from the same data, `superseded_by`
         describes that cluster, and the node must not serve after a restart either. Otherwise `superseded_by` is None.
+
+        `is_founding` means that the node has just created its cluster.
         """
         self._clock = clock
         self._node = node
@@ -145,6 +150,7 @@ class SplitBrainMonitor:
         self._polled_addresses: set[str] = set()
         self._polling: list[Deferred[None]] = []
         self._timer: IDelayedCall | None = None
+        self._foreign_dials = ForeignDials(clock, node, is_founding, self._apply_rule)
         self._pause.postpone_decision()
         node._answer_sightings = self._receive
 
@@ -167,6 +173,7 @@ class SplitBrainMonitor:
     def stop(self) -> None:
         """Stop polling. Client requests that are still waiting for the first split brain check are refused."""
         self._is_running = False
+        self._foreign_dials.stop()
         for polling in self._polling:
             polling.cancel()
         if self._timer is not None:
@@ -174,6 +181,12 @@ class SplitBrainMonitor:
             self._timer = None
         if self._pause.is_undecided:
             self._pause.decide(STOPPING)
+
+    def dialled_by_other_cluster(self, node_id: str, host: str) -> None:
+        """Handle a dial from another cluster that expects this node's name. Call this only on a node without --join."""
+        # After a restore or a recovery, it is normal that the old members still dial this node.
+        if self._is_running and not self._restored.is_restored():
+            self._foreign_dials.record(node_id, host)
 
     def claim(self) -> ClusterClaim:
         """Return the description of this node's cluster that is sent to the nodes that poll this node."""
@@ -420,9 +433,16 @@ class SplitBrainMonitor:
         self._schedule_tick()
 
     def _report(self, own: ClusterClaim, other: Sighting | None, is_paused: bool) -> None:
-        """Pause or resume serving clients, and raise the split brain alarm, or clear it if `other` is None."""
+        """Pause or resume serving clients, and raise the split brain alarm, or clear it if there is no other cluster."""
         node, was_paused = self._node, own.is_paused
-        if other is None:
+        if other is None and self._foreign_dials.dialler:
+            is_paused = self._foreign_dials.must_pause
+            detail = foreign_dial_message(self._foreign_dials.dialler, is_paused)
+            node.alarms.activate(Alarm(SPLIT_BRAIN, (node.node_id,), detail))
+            if is_paused:
+                self._refuse_clients(f"split brain: {detail}", was_paused)
+                return
+        elif other is None:
             node.alarms.clear(SPLIT_BRAIN)
         else:
             detail = f"{self._problem(other)}, {consequence(own, other.claim, is_paused)}"
@@ -434,10 +454,12 @@ class SplitBrainMonitor:
             self._pause.decide("")
             return
         self._pause_addresses.update(each.address for each in self._sightings() if is_related(own, each.claim))
-        reason = pause_reason(other.address)
+        self._refuse_clients(pause_reason(other.address), was_paused)
+
+    def _refuse_clients(self, reason: str, was_paused: bool) -> None:
         self._pause.decide(reason)
         if not was_paused:
-            _log.error("{node}: {reason}", node=node.node_id, reason=reason)
+            _log.error("{node}: {reason}", node=self._node.node_id, reason=reason)
             self._paused()
 
     def _problem(self, other: Sighting) -> str:

@@ -20,6 +20,18 @@ def pause_reason(address: str) -> str:
     )
 
 
+def foreign_dial_message(dialler: str, is_paused: bool) -> str:
+    """Return the message of a sole member that another cluster dials by its name. Unauthenticated clients can read this text."""
+    effect = "so this node serves no clients" if is_paused else "but this node keeps serving, because clients have written to it"
+    # The node must be stopped first. `members replace` ends the dialling, and a running node would then serve its own cluster.
+    return (
+        f"node {dialler} expects this node to be a member of another cluster, {effect}. If this node belongs to that cluster, "
+        "stop this node, and start it with its original data directory. If that directory is lost, stop this node, run "
+        "`hraft members replace` at another member, and start this node with an empty directory and --join. If you want a new "
+        f"cluster, stop the nodes of the other cluster. See {MANUAL}#a-first-node-without-its-data"
+    )
+
+
 def consequence(own: ClusterClaim, other: ClusterClaim, is_paused: bool) -> str:
     """Return the last part of the alarm message: whether the two clusters share their origin, and whether this node serves."""
     origin = "which comes from the same data" if is_related(own, other) else "which is unrelated"

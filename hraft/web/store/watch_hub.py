@@ -177,7 +177,7 @@ class Store(Protocol):
 
 
 class Stream(Protocol):
-    """The connection of one watcher. It calls `Hub.pause_sending` when its write buffer fills, and `Hub.resume_sending` when it drains.
+    """A watcher's connection. It calls `Hub.pause_sending` when its write buffer fills, and `Hub.resume_sending` when it drains.
 
     A stream that shares its write buffer with other watchers calls neither method. It calls `Hub.resume_outlet` when the buffer
     drains.

@@ -270,12 +270,13 @@ def test_a_duplicate_id(cluster: ProcessCluster) -> None:
 
 
 def test_a_stranger_at_the_address_of_a_member(cluster: ProcessCluster) -> None:
-    """The first node has lost its disk, and has founded another cluster. The others go on, with an alarm until it stops."""
+    """The first node has lost its disk, so its new cluster pauses. The others go on, with an alarm until it stops."""
     first, second, third = cluster.start(3)
     cluster.write("a", "1")
     first.kill()
     shutil.rmtree(first.directory)
-    first.start().wait_until_started()
+    first.start().wait_for_log("so this node serves no clients")
+    assert [503] * 3 == [first.set("a", "2").status, first.ask("GET", "/v1/kv/a").status, first.ask("GET", "/readyz").status]
     second.kill()
     second.start().wait_until_started()
     assert "1" == second.get("a")

@@ -31,6 +31,9 @@ CASES = [
     Case("Voo", 3, "returning", (0, 1, 2), is_written=False),
     Case("Voo", 3, "offline", (0, 1, 2)),
     Case("Voo", 3, "cut", (0, 1, 2), slip="discarded"),
+    Case("-oo", 3, "running", (0, 1, 2), joins="first"),
+    Case("-oo", 3, "returning", (0, 1, 2), joins="first"),
+    Case("-oo", 3, "cut", (0, 1, 2), joins="first", is_written=False),
 ]
 
 
@@ -651,3 +654,62 @@ def test_an_address_that_is_asked_again_and_again_gets_no_credentials(network, s
     network.run(PATIENCE_SECONDS)
     assert len(connections) > 1
     assert {(each.data.startswith(b"GET "), b"authorization" in each.data.lower()) for each in connections} == {(True, False)}
+
+
+# --- a first node without its data -------------------------------------------------------------------
+
+
+def test_a_first_node_without_data_pauses_again_after_a_restart(network, start):
+    start(1, "o", [])
+    for _ in range(2):
+        first = start(0, options=[])
+        network.run(2.0)
+        status, problem = ask(network, 0, "PUT", "/v1/kv/a")
+        assert (503, "split_brain") == (status, problem["code"])
+        for words in ("'10.0.0.2:12000'", "original data directory", "members replace", "--join", "stop the nodes of the other"):
+            assert words in problem["detail"]
+        first.kill()
+
+
+def test_an_early_write_does_not_prevent_the_pause_but_later_dials_only_raise_the_alarm(network, start):
+    first = start(0, options=[])
+    assert 200 == ask(network, 0, "PUT", "/v1/kv/a", 4.0)[0]
+    old_node = start(1, "o", [])
+    network.run(20.0)
+    old_node.kill()
+    network.run(8.5)
+    assert 503 == ask(network, 0, "GET", "/v1/kv/a")[0]
+    network.run(1.5)
+    assert None is alarm_of(first)
+    start(1, options=[])
+    network.run(2.0)
+    assert "keeps serving" in alarm_of(first)
+    assert 200 == ask(network, 0, "GET", "/v1/kv/a")[0]
+
+
+def test_dials_never_pause_a_restarted_node_with_data(network, start):
+    first = start(0, options=[])
+    assert 200 == ask(network, 0, "PUT", "/v1/kv/a", 1.0)[0]
+    first.kill()
+    start(1, "o", [])
+    first = start(0, options=[])
+    network.run(2.0)
+    assert "keeps serving" in alarm_of(first)
+    assert 200 == ask(network, 0, "GET", "/v1/kv/a")[0]
+
+
+@pytest.mark.parametrize(("letter", "options"), [("R", []), ("V", []), (None, ["--id", "another"])])
+def test_dials_do_not_concern_a_restored_node_or_another_name(network, start, letter, options):
+    start(1, "o", [])
+    first = start(0, letter, options)
+    network.run(3.0)
+    assert None is alarm_of(first)
+
+
+def test_dials_do_not_concern_a_cluster_of_two(network, start):
+    first = start(0, options=[])
+    start(3, options=join(0))
+    network.run(2.0)
+    start(1, "o", [])
+    network.run(3.0)
+    assert None is alarm_of(first)
