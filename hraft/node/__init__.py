@@ -10,6 +10,7 @@ This package gives the pure core in `hraft.raft` a clock, a disk and a network. 
     forwarding.py         writes that a follower sends to the leader
     log_writer.py         saves entries to disk
     state_machine.py      applies committed entries, and takes snapshots
+    captures.py           reads the state for a snapshot before commands can change it
     reads.py              linearizable reads and the leader's lease
     snapshot_transfer.py  sends snapshots to followers, and receives them
     membership.py         adds, promotes and removes members

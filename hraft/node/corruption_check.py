@@ -14,11 +14,12 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any
 
 import msgspec
+from twisted.internet.defer import CancelledError
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
@@ -107,12 +108,17 @@ class StateHasher:
     def _take(self) -> None:
         """Copy the state and start hashing the copy. Called when the requested entry is the last one applied."""
         self._is_taken = True
-        try:
-            self._continue(self._index, iter(self._applier.capture("canonical_lines")), hashlib.blake2b(digest_size=16))
-        except Exception:
-            self._skip(Failure(), self._index)
+        index = self._index
+        capturing = self._applier.capture("canonical_lines", self._run_in_background)
+        capturing.addCallback(self._hash, index).addErrback(self._skip, index)
+
+    def _hash(self, lines: Iterable[bytes], index: int) -> None:
+        if index == self._index:
+            self._continue(index, iter(lines), hashlib.blake2b(digest_size=16))
 
     def _skip(self, failure: Failure, index: int) -> None:
+        if failure.check(CancelledError):  # The node is stopping.
+            return
         self._events.warn_application(f"skipped a comparison of states, because `canonical_lines` failed: {failure.value!r}")
         if index == self._index:
             self._status = NEVER

@@ -149,6 +149,10 @@ class PendingReads:
         if self._unapplied and self._unapplied[0][0] <= index:
             self._answers.each(lambda read: self._answer(read[1], read[0]), self._take_applied())
 
+    def hold(self) -> None:
+        """Answer none of this node's own reads until the next call of `applied`."""
+        self._applied_index = -1
+
     def _take_applied(self) -> Iterator[tuple[int, int]]:
         while self._unapplied and self._unapplied[0][0] <= self._applied_index:
             yield heappop(self._unapplied)

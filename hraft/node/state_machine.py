@@ -1,23 +1,23 @@
 """Drives the state machine: applies committed entries, takes snapshots, and restores snapshots from the leader.
 
 Entries are applied in order, for a few milliseconds per event loop iteration, so that a long backlog does not delay heartbeats. A
-received snapshot is loaded in another thread. Entries that are committed in the meantime wait until it is loaded.
+received snapshot is loaded in another thread. Entries that are committed in the meantime wait until it is loaded. Entries
+also wait while the state of an application is being read (see `hraft.node.captures`).
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from inspect import isgeneratorfunction, unwrap
-from typing import Literal
 
 import msgspec
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from hraft.errors import FormatUnknown, StorageFull, format_error, printable
 from hraft.metrics import Histogram
+from hraft.node.captures import Captures, Method
 from hraft.node.environment import Environment, RunInThread
 from hraft.node.events import EventLog
 from hraft.node.interface import StateMachine, is_store
@@ -36,8 +36,6 @@ SNAPSHOT_RETRY_SECONDS = 10.0
 #: The most entries that log compaction keeps because a follower still needs them, even if that exceeds its usual limit. For
 #: example, a follower that is receiving a snapshot also needs all entries that were written since that snapshot.
 NEEDED_ENTRIES_COUNT = 400_000
-#: A node warns if a state machine's generator blocks the reactor thread for longer than this.
-SLOW_GENERATOR_SECONDS = 0.1
 #: How much of an application's command is logged if applying it fails.
 SHOWN_COMMAND_BYTES = 200
 
@@ -57,7 +55,7 @@ class Applier:
         applied: Callable[[], None],
         events: EventLog,
     ) -> None:
-        """`applied()` is called after each batch of entries has been applied, and after a snapshot from the leader is loaded."""
+        """`applied()` is called after a batch of entries, after a snapshot from the leader, and when `captures` has changed."""
         self._environment = environment
         self._clock = environment.clock
         self._policy = environment.snapshot_policy
@@ -66,6 +64,7 @@ class Applier:
         self._events = events
         self.state_machine = state_machine
         self.own_results = OwnResults()
+        self.captures = Captures(self._clock, events, self._captures_changed)
         #: The term and index of the last applied entry.
         self.applied_id = EntryId(0, 0)
         #: The cluster configuration as of the last applied entry.
@@ -96,7 +95,7 @@ class Applier:
     @property
     def is_behind(self) -> bool:
         """Whether this node could not serve clients soon, because it must first load a snapshot or apply a backlog of entries."""
-        return self._restore is not None or len(self.queue) > BACKLOG_ENTRIES_COUNT
+        return self._restore is not None or (len(self.queue) > BACKLOG_ENTRIES_COUNT and not self.captures.holds_count)
 
     def call_after_applying(self, index: int, reached: Callable[[], None]) -> None:
         """Arrange for `reached()` to be called right after the entry at `index` is applied, before the next entry.
@@ -120,16 +119,16 @@ class Applier:
         """Apply queued entries for a few milliseconds, and schedule the rest for the next event loop iteration."""
         self._next_batch = None
         queue = self.queue
-        if self._restore is not None or self._is_stopped or not queue:
+        if not queue or self._must_wait():
             return
         try:
             deadline = self._clock.seconds() + APPLY_TURN_SECONDS
             for _ in range(APPLY_TURN_ENTRIES_COUNT):
                 self._apply(queue.popleft())
                 # Check the time after each entry, since one entry may cost 10,000 times as much as another.
-                if not queue or self._restore is not None or self._is_stopped or self._clock.seconds() >= deadline:
+                if not queue or self._must_wait() or self._clock.seconds() >= deadline:
                     break
-            if queue and self._restore is None and not self._is_stopped:
+            if queue and not self._must_wait():
                 self._next_batch = self._clock.callLater(0, self._apply_batch)
             self._applied()
         except (FormatUnknown, _ApplyFailed) as error:
@@ -137,6 +136,9 @@ class Applier:
         except Exception as error:
             self._events.defect(Failure())
             self._environment.halt(f"applying failed after entry {self.applied_id.index}: {error!r}")
+
+    def _must_wait(self) -> bool:
+        return self._restore is not None or self._is_stopped or self.captures.holds_count > 0
 
     def _apply(self, entry: Entry) -> None:
         assert entry.index == self.applied_id.index + 1, (self.applied_id, entry.id)
@@ -201,23 +203,15 @@ class Applier:
 
     # --- snapshots -------------------------------------------------------------------------------
 
-    def capture(self, method: Literal["snapshot", "canonical_lines"]) -> Iterable[bytes]:
-        """Call a method of the state machine, and return lines that later commands do not change."""
-        lines: Iterable[bytes] = getattr(self.state_machine, method)()
-        # Check both methods, because one often returns the result of the other.
-        methods = filter(None, (self.state_machine.snapshot, getattr(self.state_machine, "canonical_lines", None)))
-        if not any(isgeneratorfunction(unwrap(each, stop=isgeneratorfunction)) for each in methods):
-            return lines
-        # The body of a generator function has not run yet, so it cannot have copied the state.
-        began_at = self._clock.seconds()
-        lines = list(lines)
-        seconds = self._clock.seconds() - began_at
-        if seconds > SLOW_GENERATOR_SECONDS:
-            self._events.warn_application(
-                f"the state machine's `{method}` blocked this node for {seconds:.2f} s; instead of using `yield` in `snapshot` "
-                "or `canonical_lines`, copy the state and return a generator expression over the copy"
-            )
-        return lines
+    def capture(self, method: Method, run_in_thread: RunInThread) -> Deferred[Iterable[bytes]]:
+        """Return the lines that a method of the state machine gives after the entry `applied_id`. See `Captures.take`."""
+        return self.captures.take(self.state_machine, method, run_in_thread)
+
+    def _captures_changed(self) -> None:
+        if self._next_batch is None:
+            self._apply_batch()
+        if not self._is_stopped:
+            self._applied()
 
     def restore_now(self, snapshot: Snapshot) -> None:
         """Load the state machine from a snapshot at startup, before any request is served. Blocks. Raises LogCorrupted."""
@@ -302,6 +296,7 @@ class Applier:
         if self._next_batch is not None:
             self._next_batch.cancel()
             self._next_batch = None
+        self.captures.stop()
 
 
 def _do_nothing() -> None:
@@ -311,7 +306,7 @@ def _do_nothing() -> None:
 class Compaction:
     """Takes snapshots, one at a time, so that the log does not grow without limit (Section 5.1).
 
-    The state machine makes a shallow copy of its state at once, and another thread writes that copy to disk. Log entries are
+    The node captures the lines of the state machine, and another thread writes these lines to disk. Log entries are
     dropped only after the snapshot is durable. Some entries are kept for followers that are slightly behind, or that are
     receiving an older snapshot.
     """
@@ -334,22 +329,25 @@ class Compaction:
         applier = self._applier
         if not applier.is_snapshot_due or self._is_busy or self._is_stopped or applier.is_restoring:
             return
-        if self._clock.seconds() < self._not_before:
+        if self._clock.seconds() < self._not_before or applier.captures.holds_count:
             return
         snapshot = Snapshot(applier.applied_id.index, applier.applied_id.term, applier.configuration)
-        try:
-            lines = applier.capture("snapshot")
-        except Exception:
-            self._events.state_machine_failed(Failure())
-            self._failed(Failure())
-            return
         applier.snapshot_taken()
         self._is_busy = True
         self._began_at = self._clock.seconds()
-        writing = self._environment.run_in_background(self._environment.storage.write_snapshot, snapshot, lines)
-        writing.addCallback(self._written, snapshot)
+        capturing = applier.capture("snapshot", self._environment.run_in_background)
+        writing = capturing.addCallbacks(self._write, self._not_captured, callbackArgs=(snapshot,))
         writing.addErrback(self._failed)
         writing.addCallback(self._finished)
+
+    def _write(self, lines: Iterable[bytes], snapshot: Snapshot) -> object:
+        writing = self._environment.run_in_background(self._environment.storage.write_snapshot, snapshot, lines)
+        return writing.addCallback(self._written, snapshot)
+
+    def _not_captured(self, failure: Failure) -> None:
+        if not failure.check(CancelledError):
+            self._events.state_machine_failed(failure)
+            self._failed(failure)
 
     def _written(self, _: object, snapshot: Snapshot) -> object:
         """Compact the log now that the snapshot is on disk, unless the leader has sent a newer snapshot meanwhile."""
@@ -387,7 +385,7 @@ class Compaction:
 class Backup(msgspec.Struct, frozen=True):
     """A backup in progress. It yields the bytes of a snapshot file that holds the state after the entry `snapshot.index`.
 
-    The backup works on a shallow copy of the state, so the node can keep applying entries. The file is encoded part by part in
+    The backup works on a capture of the state, so the node can keep applying entries. The file is encoded part by part in
     another thread.
     """
 

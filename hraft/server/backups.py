@@ -116,7 +116,7 @@ class ScheduledBackups(Service):
             await node.confirm_read()
         except NotLeader as error:
             raise ReadFailed("this node has no contact with a leader") from error
-        backup = node.backup()
+        backup = await node.backup(self._run_in_thread)
         index = backup.snapshot.index
         if index != self._last_index:
             backups = BackupDirectory(LocalFileSystem(), directory, node.cluster_id, node.node_id, self._kept_count)

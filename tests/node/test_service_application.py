@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import functools
-import json
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
-import msgspec
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
@@ -16,25 +14,10 @@ from hraft.node.health import ADVICE, STATE_DIFFERS, Alarm
 from hraft.node.interface import BackgroundChecks, SnapshotPolicy
 from hraft.simulation.machine.node import ObservedStateMachine
 from hraft.web.admin.cluster import alarm_documents
-from tests.support.node_clusters import Cluster, Member, Outcome, set_command
+from tests.node.application_cases import Total, add_member, cluster_of, count_up, delay_background
+from tests.support.node_clusters import Cluster, Outcome, set_command
 
 CHECKED = BackgroundChecks(check_interval_seconds=0.5)
-
-
-class Total:
-    """Adds up the numbers that it receives as commands."""
-
-    def __init__(self, total: int = 0) -> None:
-        self.total = total
-
-    def apply(self, index: int, command: bytes) -> None:
-        self.total += json.loads(command)
-
-    def snapshot(self) -> Iterable[bytes]:
-        return [b"%d" % self.total]
-
-    def restored(self, lines: Iterable[bytes]) -> Total:
-        return type(self)(*map(int, lines))
 
 
 class Yielding(Total):
@@ -65,31 +48,6 @@ class DelegatingComparison(Yielding):
 with_yield = pytest.mark.parametrize("machine", [Yielding, Decorated, DelegatingSnapshot, DelegatingComparison])
 
 
-def cluster_of(machine: Callable[[], Any], nodes_count: int = 1, **options: Any) -> Cluster:
-    cluster = Cluster(encode_result=msgspec.json.encode, decode_result=msgspec.json.decode, **options)
-    cluster.member("node0").start(state_machine=machine(), bootstrap=True)
-    cluster.elect()
-    for _ in range(1, nodes_count):
-        add_member(cluster, machine())
-    cluster.settle()
-    return cluster
-
-
-def add_member(cluster: Cluster, state_machine: Any) -> None:
-    member = cluster.member(f"node{len(cluster.members)}")
-    member.start(state_machine=state_machine)
-    cluster.wait_for(cluster.join(member).deferred)
-
-
-def count_up(cluster: Cluster, count: int) -> None:
-    for _ in range(count):
-        cluster.wait_for(cluster.the_leader().service.propose(b"1"))
-
-
-def delay_background(member: Member) -> None:
-    member.background._delay_seconds = 0.3
-
-
 # --- methods with yield ------------------------------------------------------------------------------
 
 
@@ -111,7 +69,7 @@ def test_a_restart_applies_no_command_twice(machine: type[Total]) -> None:
 def test_a_backup_has_no_later_change(machine: type[Total], is_simulated: bool) -> None:
     state = machine(7)
     cluster = cluster_of(lambda: ObservedStateMachine(None, state) if is_simulated else state)
-    backup = cluster.the_leader().service.backup()
+    backup = cluster.the_leader().service.backup().result
     state.total = 8
     assert [b"7"] == b"".join(backup.parts).splitlines()[1:-1]
 
@@ -133,18 +91,6 @@ def test_the_snapshot_of_the_store_stays_lazy(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr("hraft.kv.store.encode_lines", lambda state: lines)
     cluster_of(KeyValueStore).the_leader().service.backup()
     assert [b"1"] == list(lines)
-
-
-@pytest.mark.parametrize(("seconds", "warnings_count"), [(0.09, 0), (0.11, 1)])
-def test_a_slow_generator_is_reported(seconds: float, warnings_count: int, caplog: pytest.LogCaptureFixture) -> None:
-    class Slow(Total):
-        def snapshot(self) -> Iterator[bytes]:
-            cluster.clock.rightNow += seconds
-            yield b"0"
-
-    cluster = cluster_of(Slow)
-    cluster.the_leader().service.backup()
-    assert warnings_count == caplog.text.count("`snapshot` blocked this node for 0.")
 
 
 def fails_at_once(self: Total) -> Iterable[bytes]:
@@ -192,8 +138,7 @@ def test_an_incomplete_snapshot_is_not_stored() -> None:
 
 def test_an_incomplete_backup_fails() -> None:
     service = cluster_of(FailingSnapshot).the_leader().service
-    with pytest.raises(ValueError, match="no lines"):
-        list(service.backup().parts)
+    assert "ValueError('no lines')" == repr(Outcome(service.backup()).error)
 
 
 # --- states that differ ------------------------------------------------------------------------------

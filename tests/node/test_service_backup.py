@@ -40,7 +40,7 @@ class BackupTests(SynchronousTestCase):
         cluster.settle()
         for member in cluster.members.values():
             status, expected = member.service.status(), hash_of(member)
-            backup = member.service.backup()
+            backup = self.successResultOf(member.service.backup())
             cluster.write_many(20)
             data = cluster.wait_for(Deferred.fromCoroutine(whole(backup))).value
             layout = read_layout(read_of(data), len(data), "it")

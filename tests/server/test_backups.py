@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred, fail, maybeDeferred
+from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
 from twisted.internet.task import Clock
 
 from hraft.errors import NotLeader, ReadFailed
@@ -49,9 +49,9 @@ class FakeNode:
 
         return maybeDeferred(confirmed)
 
-    def backup(self) -> Backup:
+    def backup(self, run_in_thread=None):
         snapshot = Snapshot(self.index, 1, Configuration({self.node_id: "h:1"}))
-        return Backup(snapshot, encode(snapshot, self.cluster_id, self.store.snapshot()), maybeDeferred)
+        return succeed(Backup(snapshot, encode(snapshot, self.cluster_id, self.store.snapshot()), maybeDeferred))
 
 
 class Scheduled:

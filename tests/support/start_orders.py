@@ -147,7 +147,7 @@ def write_old_cluster(folder: Path, voters_count: int) -> Path:
         assert all(len(node.status().configuration.voters) == voters_count for node in nodes)
         for name in ("older", "backup"):
             assert len(network.writing_clusters(1.0)) == 1
-            (folder / f"{name}.jsonl").write_bytes(b"".join(nodes[0].backup().parts))
+            (folder / f"{name}.jsonl").write_bytes(b"".join(nodes[0].backup().result.parts))
     return folder
 
 

@@ -40,7 +40,8 @@ class ReactorThread:
             self._has_warned = True
             logging.getLogger("hraft").warning(
                 "submit or read was called outside the reactor thread, where the state machine can change while you use it; "
-                "call them with blockingCallFromThread: docs/embedding.md#calls-from-asyncio-and-threads"
+                "call them with blockingCallFromThread, or from asyncio with `in_reactor`: "
+                "docs/embedding.md#calls-from-asyncio-and-threads"
             )
 
 

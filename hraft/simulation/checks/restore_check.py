@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import gc
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import zip_longest
 from traceback import extract_tb
 
+from hraft.node.captures import MANUAL, uses_yield
 from hraft.node.interface import StateMachine
 from hraft.raft.types import Entry, EntryKind
 
@@ -38,6 +39,9 @@ def _replay(make_state_machine: Callable[[], StateMachine], entries: Sequence[En
     restore_indexes = indexes[::-1][:: 1 + len(indexes) // _RESTORES_COUNT]
     original, copy = make_state_machine(), make_state_machine()
     level = 0
+    # The lines of the previous snapshot, and an iterator over the same state that is read only after further commands.
+    lines: list[bytes] = []
+    unread: Iterable[bytes] | None = None
     for entry in entries:
         if entry.configuration is not None:
             level = entry.configuration.feature_level
@@ -48,7 +52,13 @@ def _replay(make_state_machine: Callable[[], StateMachine], entries: Sequence[En
                 return f"after `restored`, the command {entry.command!r:.80} returns {found!r:.80} instead of {expected!r:.80}"
         if entry.index not in restore_indexes:
             continue
-        lines = list(original.snapshot())
+        if unread is not None and (difference := _late_difference(unread, lines)):
+            return (
+                f"later commands change the result of `snapshot`: {difference}; return a list, use `yield`, or copy each value "
+                f"that `apply` changes: {MANUAL}"
+            )
+        result = original.snapshot()
+        lines = list(result)
         for line in lines:
             if isinstance(line, str) or ord("\n") in line:
                 return f"each line of `snapshot` must be bytes without a newline, but one is {line!r:.80}"
@@ -62,7 +72,16 @@ def _replay(make_state_machine: Callable[[], StateMachine], entries: Sequence[En
             if sorted(_state(copy)) == sorted(_state(original)):
                 return "`restored` changes the order of the lines; if `apply` ignores that order, sort them in `canonical_lines`"
             return f"`restored` returns a different state: {difference}"
+        is_read_in_thread = not isinstance(result, list | tuple) and not uses_yield(original)
+        unread = original.snapshot() if is_read_in_thread else None
     return None
+
+
+def _late_difference(unread: Iterable[bytes], expected: Sequence[bytes]) -> str | None:
+    try:
+        return first_difference(list(unread), expected)
+    except Exception as error:  # For example, "dictionary changed size during iteration".
+        return f"reading it raises {error!r}"
 
 
 def _use_feature_level(level: int, *state_machines: StateMachine) -> None:

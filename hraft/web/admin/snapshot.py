@@ -64,11 +64,13 @@ class SnapshotApi:
         self._waiting_count += 1
         try:
             await node.confirm_read()
+            if self._is_stopped:
+                raise stopping()
+            backup = await node.backup()
         finally:
             self._waiting_count -= 1
         if self._is_stopped:
             raise stopping()
-        backup = node.backup()
         headers = headers_of(b"application/x-ndjson")
         index = (b"X-Hraft-Index", b"%d" % backup.snapshot.index)
         return Response(200, headers, varying=(index,), stream=lambda response: self._begin(response, backup))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from copy import deepcopy
 
 import pytest
 
@@ -164,3 +165,21 @@ def test_the_summary_of_pytest_warns_once_and_the_tests_pass(tmp_path, workers):
     assert 0 == run.returncode, run.stdout + run.stderr
     assert "test_user.py::test_stub[0]" in run.stdout
     assert 1 == run.stdout.count("Failed: not written yet")
+
+
+class Records(Counters):
+    def apply(self, index, command):
+        self.counts.setdefault(json.loads(command)["key"], []).append(index)
+
+
+@pytest.mark.parametrize(
+    ("machine", "copy_of", "is_wrong"),
+    [(Counters, lambda counts: counts, True), (Records, dict, True), (Counters, dict, False), (Records, deepcopy, False)],
+)
+def test_an_iterator_must_not_share_values_with_the_state(machine, copy_of, is_wrong):
+    class Lazy(machine):
+        def snapshot(self):
+            return (json.dumps(item).encode() for item in copy_of(self.counts).items())
+
+    problem = problem_of(Lazy)
+    assert problem.startswith("later commands change the result of `snapshot`") if is_wrong else problem is None
