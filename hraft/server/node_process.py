@@ -7,8 +7,8 @@ import os
 import re
 import site
 import subprocess
-import time
 from pathlib import Path
+from threading import Event
 from typing import IO
 
 from hraft.errors import HraftError
@@ -20,6 +20,7 @@ START_TIMEOUT_SECONDS = 60.0
 #: How long a node may take to stop before it is killed.
 STOP_TIMEOUT_SECONDS = 10.0
 _LOOK_SECONDS = 0.05
+_EXIT_POLL_SECONDS = 0.025
 _STARTED = re.compile(r"hraft started successfully, listening on (\S+)")
 
 
@@ -79,15 +80,16 @@ class NodeProcess:
     def wait_until_started(self) -> None:
         """Wait until the node has joined its cluster and found the leader. Raises HraftError if it cannot start."""
         assert self._process is not None
-        deadline = time.monotonic() + START_TIMEOUT_SECONDS
+        remaining_seconds = START_TIMEOUT_SECONDS
         while True:
             has_ended = _has_ended(self._process, _LOOK_SECONDS)
+            remaining_seconds -= _LOOK_SECONDS
             log = self.log_path.read_bytes()[self._log_begin :].decode("utf-8", "replace")
             started = _STARTED.search(log)
             if started is not None:
                 self.url = started[1]
                 return
-            if has_ended or time.monotonic() > deadline:
+            if has_ended or remaining_seconds <= 0:
                 self.kill()
                 last_line = (log.strip().splitlines() or ["no output"])[-1]
                 raise HraftError(f"the node in {self.directory} did not start: {last_line}")
@@ -191,9 +193,14 @@ class HostedNode(NodeProcess):
 
 
 def _has_ended(process: subprocess.Popen[bytes], timeout_seconds: float) -> bool:
-    """Wait for a process to exit, and return whether it exited within the timeout."""
-    try:
-        process.wait(timeout_seconds)
-    except subprocess.TimeoutExpired:
-        return False
+    """Wait for a process to exit, and return whether it exited within the timeout.
+
+    This module counts its pauses instead of reading a clock. An application's tests may stop the clocks with freezegun, including
+    the clock of `Popen.wait`. They may also replace `time.sleep`.
+    """
+    while process.poll() is None:
+        if timeout_seconds <= 0:
+            return False
+        Event().wait(_EXIT_POLL_SECONDS)
+        timeout_seconds -= _EXIT_POLL_SECONDS
     return True

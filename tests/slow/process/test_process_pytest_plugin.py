@@ -8,6 +8,7 @@ import signal
 import site
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -38,6 +39,50 @@ def test_a_node_that_is_killed_and_started_again(hraft_node: NodeProcess) -> Non
     assert "blue" == value_of(hraft_node, "colour")
     with pytest.raises(HraftError, match="is running already"):
         hraft_node.start()
+
+
+@pytest.fixture
+def frozen_node(tmp_path, monkeypatch):
+    """Provide a node that has not started, and stop the monotonic clock as freezegun does: also where it was imported."""
+    with closing(NodeHost()) as host, monkeypatch.context() as patch:
+        patch.setattr("time.monotonic", lambda: 0.0)
+        patch.setattr("subprocess._time", lambda: 0.0)
+        node = HostedNode(tmp_path / "node", host)
+        yield node
+        node.kill()
+
+
+def test_a_node_starts_and_stops_without_a_timeout_while_the_time_is_frozen(frozen_node, monkeypatch):
+    monkeypatch.setattr(node_process, "STOP_TIMEOUT_SECONDS", 86_400)
+    monkeypatch.setattr("time.sleep", lambda seconds: None)
+    for _ in range(2):
+        with frozen_node:
+            assert "" == value_of(frozen_node, "colour")
+        assert frozen_node.pid is None
+
+
+def test_a_start_times_out_while_the_time_is_frozen(frozen_node, monkeypatch):
+    monkeypatch.setattr(node_process, "START_TIMEOUT_SECONDS", 0.1)
+    frozen_node.launch()
+    os.kill(frozen_node.pid, signal.SIGSTOP)
+    with pytest.raises(HraftError, match="did not start"):
+        frozen_node.wait_until_started()
+    assert frozen_node.pid is None
+
+
+def test_a_stop_times_out_while_the_time_is_frozen(frozen_node, monkeypatch):
+    monkeypatch.setattr(node_process, "STOP_TIMEOUT_SECONDS", 0.1)
+    frozen_node.start()
+    os.kill(frozen_node.pid, signal.SIGSTOP)
+    frozen_node.stop()
+    assert frozen_node.pid is None
+
+
+def test_an_exit_is_reported_without_a_timeout_while_the_time_is_frozen(frozen_node, monkeypatch):
+    monkeypatch.setattr(node_process, "START_TIMEOUT_SECONDS", 86_400)
+    frozen_node.directory.touch()
+    with pytest.raises(HraftError, match="did not start"):
+        frozen_node.start()
 
 
 def test_the_application_uses_the_node_of_the_test(request, monkeypatch):
