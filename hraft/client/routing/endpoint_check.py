@@ -80,7 +80,8 @@ class EndpointCheck:
             clusters.update(dict.fromkeys(found, response.cluster))
             if len(set(clusters.values())) > 1:
                 self.is_due = True
-                detail = f"{TWO_CLUSTERS}: {url} does not belong to that of the others; correct the endpoints"
+                first_url = next(iter(clusters))
+                detail = f"{TWO_CLUSTERS}: {first_url} to one, and {url} to another; correct the endpoints"
                 raise Refused(detail, "two_clusters")
             # If the client has already read from a related cluster (one that stems from the same data, by a restore or a
             # recovery), only record the cluster of each endpoint (`may_use`). Switching clusters (`is_in_cluster`) is left to an

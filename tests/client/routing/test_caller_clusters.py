@@ -19,7 +19,7 @@ class TwoClustersTests(ClientTestCase):
         self.cluster.clusters = dict(zip(self.cluster.nodes, (FIRST, FIRST, OTHER), strict=True))
         for _ in range(2):
             refused = self.fails(Refused, self.client.put("a", "1"))
-            self.assertIn("the nodes belong to two clusters: http://node2:11000", str(refused))
+            self.assertIn("the nodes belong to two clusters: http://node0:11000 to one, and http://node2:11000 to", str(refused))
         self.assertEqual([], self.cluster.received)
 
     def warnings_of_mirrors(self, *clusters):
