@@ -20,6 +20,8 @@ from hraft.kv.history import Event
 ENTRY_BYTES: Final = 512
 #: The maximum size of all journals together.
 TOTAL_BYTES: Final = 64 * 1024 * 1024
+#: The refusal of a journal beyond `TOTAL_BYTES`. Do not reword it: sessions store it, so it is part of the replicated state.
+NO_ROOM: Final = "all histories together can have at most 64 MiB; erase the history of another prefix first"
 
 
 class ValueChange(msgspec.Struct, frozen=True, gc=False):
@@ -154,7 +156,7 @@ class PrefixJournals:
             if other.startswith(prefix):
                 return f"the prefix overlaps {other.decode()!a}, which has a history; choose another prefix, or erase that one"
         if rule.size_bytes + sum(each.rule.size_bytes for each in self.by_prefix.values()) > TOTAL_BYTES:
-            return "all histories together can have at most 64 MiB; erase the history of another prefix first"
+            return NO_ROOM
         self.by_prefix[prefix] = PrefixJournal(rule, revision)
         self.prefixes = tuple(sorted(self.by_prefix))
         return ""

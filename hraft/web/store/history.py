@@ -18,7 +18,7 @@ from hraft.http.messages import Request, Response
 from hraft.kv.change_search import ChangeSearch, Source
 from hraft.kv.commands import EnableHistory, EraseHistory, encode_command, prefix_end
 from hraft.kv.encoding import Base64, Text, split, split_optional
-from hraft.kv.journals import ValueChange, not_recorded
+from hraft.kv.journals import NO_ROOM, TOTAL_BYTES, ValueChange, not_recorded
 from hraft.kv.results import NotDone, Refused, result_of
 from hraft.kv.store import KeyValueStore
 from hraft.kv.users import User
@@ -236,6 +236,10 @@ def _write(request: Request, change: EnableHistory | EraseHistory) -> Plan[Respo
                 raise HistoryRefused(not_recorded(change.prefix)) from error
             raise UpgradeNeeded(node._members_below(SUPPORTED_LEVEL)) from error
         result = result_of(applied.result)
+        if isinstance(result, NotDone) and result.detail == NO_ROOM:
+            # Each journal reserves its full size, so users meet this limit as a number of prefixes.
+            count = TOTAL_BYTES // limits.JOURNAL_BYTES
+            raise HistoryRefused(f"a cluster can record at most {count} prefixes; erase the history of another prefix first")
         if isinstance(result, NotDone | Refused):
             raise result.error()
         return json_response(RecordingDocument(change.prefix, is_enabling))

@@ -6,7 +6,8 @@ import pytest
 
 from hraft import limits
 from hraft.feature_level import FEATURE_LEVEL, JOURNAL_LEVEL
-from hraft.kv.commands import Compact, Set, SetMany
+from hraft.kv.commands import Compact, EnableHistory, Set, SetMany, encode_command
+from hraft.kv.results import result_of
 from tests.support.users_doubles import GuardedSite
 
 
@@ -102,6 +103,14 @@ def test_a_ninth_journal_is_refused(site):
     for number in range(8):
         site.enable(number)
     assert (409, "history_refused") == site.refusal("PUT", "prefix=8")
+    assert "at most 8 prefixes" in site.ask("PUT", "/v1/history?prefix=8", who="admin").json()["detail"]
+
+
+def test_the_stored_refusal_of_a_ninth_journal_is_the_same_in_all_releases(site):
+    for number in range(8):
+        site.enable(number)
+    result = site.node.state_machine.apply(1000, encode_command(EnableHistory("8", 20, limits.JOURNAL_BYTES), JOURNAL_LEVEL))
+    assert "all histories together can have at most 64 MiB; erase the history of another prefix first" == result_of(result).detail
 
 
 def test_enabling_again_keeps_the_entries(site):
