@@ -87,7 +87,8 @@ def _journal_row(journal: dict[str, Any]) -> tuple[str, ...]:
 
 
 def _enable(session: Session, prefix: str) -> None:
-    async def enable(client: Client) -> None:
+    async def enable(client: Client) -> bool:
+        """Record the prefix, and return whether it may be the first recorded one."""
         try:
             await _write(session, client, "PUT", prefix)
         except (OutcomeUnknown, Unavailable):
@@ -96,18 +97,20 @@ def _enable(session: Session, prefix: str) -> None:
             raise
         # The prefix is recorded now, so a failure of this check must not fail the command.
         with suppress(HraftError):
-            if not await client.count(bytes_of(prefix)):
-                session.warn(f"no key begins with {prefix!r}; if the prefix is mistyped, stop recording it with --erase")
+            page = await read_page(session, client, [])
+            return len(page["journals"]) <= 1
+        return True
 
     if "*" in prefix:
         raise click.UsageError("* is not a wildcard; pass only the beginning of the keys, such as --prefix web/settings/")
-    session.run(enable)
+    is_first = session.run(enable)
     if session.printing.is_json:
         session.printing.document({"prefix": prefix, "enabled": True})
     else:
         session.printing.line(f"recording the last {limits.JOURNAL_CHANGES_COUNT} changes of each key below {prefix!r}")
-    session.note("a downgrade of this cluster to hraft 0.9 is no longer possible")
-    session.note(_OLD_BACKUPS)
+    if is_first:
+        session.note("a downgrade of this cluster to hraft 0.9 is no longer possible")
+        session.note(_OLD_BACKUPS)
 
 
 def _erase(session: Session, prefix: str, is_agreed: bool) -> None:

@@ -1,14 +1,11 @@
 """A node in memory, for `hraft history` and `hraft undo`."""
 
-from hraft.client.calls import Calls
 from hraft.kv.commands import Compact, Delete, EnableHistory, Set, encode_command, stamped
 from tests.cli.cli_doubles import run
 from tests.cli.store.import_doubles import Node
 
 
 class HistoryNode(Node):
-    count = Calls.count  # `Node` replaces this method of the client, which `--enable` calls.
-
     def __init__(self, is_recorded=True, who="writer"):
         super().__init__(who)
         self.store = self.site.node.state_machine

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from hraft.client.errors import OutcomeUnknown
+from hraft.client.errors import OutcomeUnknown, Unavailable
 from hraft.kv.commands import Put, Set, SetMany, Transaction
 from tests.cli.store.history.history_cases import HistoryNode
 
@@ -66,7 +66,7 @@ def test_a_folder_without_the_option_gets_a_hint(node):
 
 
 def test_prefixes_are_enabled_listed_and_erased_after_a_confirmation(node):
-    assert "no longer possible" in node.hraft("history", "--prefix", "web/", "--enable")[2]
+    assert 0 == node.hraft("history", "--prefix", "web/", "--enable")[0]
     assert 5 == node.hraft("history", "--prefix", "p/", "--erase")[0]
     assert "p/\t4\t-\t0.0 MiB\nweb/\t4\t-\t0.0 MiB\n" == node.hraft("history")[1]
     node.hraft("history", "--prefix", "p/", "--erase", "--yes")
@@ -147,11 +147,15 @@ def test_the_size_of_each_journal_is_listed(node):
     assert node.hraft("history")[1].endswith("\t0.5 MiB\n")
 
 
-def test_enabling_announces_that_backups_need_a_newer_command(node):
-    assert "`hraft backup` of 0.9" in node.hraft("history", "--prefix", "web/", "--enable")[2]
+def test_only_the_first_recorded_prefix_gets_the_notes_about_old_releases():
+    node = HistoryNode(is_recorded=False, who="admin")
+    errors = node.hraft("history", "--prefix", "new/settings/", "--enable")[2]
+    assert "no longer possible" in errors
+    assert "`hraft backup` of 0.9" in errors
+    assert "" == node.hraft("history", "--prefix", "new/flags/", "--enable")[2]
 
 
-@pytest.mark.parametrize(("prefix", "is_warned"), [("web/", False), ("/web/", True)])
-def test_enabling_warns_of_a_prefix_without_keys(node, prefix, is_warned):
-    code, _, errors = node.hraft("history", "--prefix", prefix, "--enable")
-    assert (0, is_warned) == (code, "no key begins with" in errors)
+def test_enabling_succeeds_with_the_notes_if_the_prefixes_cannot_be_listed(node):
+    node.before = {2: Unavailable("down")}
+    code, _, errors = node.hraft("history", "--prefix", "web/", "--enable")
+    assert (0, True) == (code, "no longer possible" in errors)
