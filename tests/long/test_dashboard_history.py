@@ -82,6 +82,13 @@ def test_restoring_overwrites_neither_unsaved_edits_nor_a_concurrent_change(clus
     assert "red" == stored(cluster, "colour")
 
 
+@pytest.mark.parametrize(("key", "prefix"), [("web/settings/page_size", "web/settings/"), ("web/a;b/c", "PREFIX")])
+def test_the_advised_prefix_is_the_folder_of_the_key_unless_that_needs_quotes(node, tab, key, prefix):
+    put(node, key, b"50")
+    open_history(tab, key)
+    assert f"--prefix {prefix} --enable" in tab.text("#value-history")
+
+
 def test_a_deleted_key_is_restored_from_behind_a_large_revision(cluster, node, tab):
     put(node, "web/gone", EVIL.encode())
     node.ask("DELETE", "/v1/kv/web/gone")

@@ -162,8 +162,8 @@ function recordingHint({ journals }, changes, name) {
     if (changes.every((change) => change.source === 'journal')) return [];
     return [' Users and times are kept only for the latest changes since ', make('code', {}, '--enable'), '.'];
   }
-  // Suggest only a folder that needs no quoting in a shell, and that does not overlap a recorded prefix.
-  const folder = !journals.length && name.key?.match(/^\/?\w[\w.-]*\//)?.[0];
+  // Suggest the key's own folder, but only if it needs no quoting in a shell, and does not overlap a recorded prefix.
+  const folder = !journals.length && name.key?.match(/^(\/?\w[\w./-]*\/)[^/]*$/)?.[1];
   return [' To record users and times, an admin runs ', make('code', {}, `hraft history --prefix ${folder || 'PREFIX'} --enable`)];
 }
 
