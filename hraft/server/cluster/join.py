@@ -175,7 +175,7 @@ class ClusterJoin:
         if voters:
             template += ", no connection to {voters}"
             advice.append("start the other members")
-        if self._client is None and node.status().configuration.members.get(node.node_id) not in (None, node.raft_address):
+        if node.status().configuration.members.get(node.node_id) not in (None, node.raft_address):
             advice.append(
                 "the leader may not know the new address of this node, so start this node with --join and the HTTP address of "
                 "another member, and with --join-auth if the cluster requires a login"

@@ -178,6 +178,11 @@ class ClusterTests(TestCase):
         alarm = {"kind": "state_differs", "members": ["n3"], "detail": "at 7", "advice": "replace it", "hashes": {"n3": "a"}}
         self.assertEqual([(Level.PROBLEM, "alarm", "n3")], self.found(*(look(name, alarms=[alarm]) for name in NAMES)))
 
+    def test_a_member_without_contact_to_the_leader_is_advised_to_use_join(self) -> None:
+        findings = findings_of_cluster([look("n1"), look("n2"), look("n3", age_ms=None)])
+        [advice] = [each.advice for each in findings if each.level is Level.WARNING]
+        self.assertIn("--join", advice)
+
     def test_a_member_with_a_full_disk_is_behind_for_that_reason(self) -> None:
         alarms = [{"kind": "disk_full", "members": ["n3"], "detail": "d", "advice": "a"}]
         for behind in ({"age_ms": 60_000}, {"applied_index": -5000}):

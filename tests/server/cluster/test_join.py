@@ -126,3 +126,6 @@ class UnknownLeaderTests(SynchronousTestCase):
         _, log = self.wait(member, has_join=False)
         self.assertIn("no connection to n2 at old:2: start the other members", log)
         self.assertEqual(1, log.count("--join "))
+
+    def test_a_moved_node_whose_reports_are_refused_asks_for_the_option_join_auth(self):
+        self.assertIn("--join-auth", self.wait(_MemberWithoutLeader())[1])
