@@ -380,11 +380,12 @@ class SecuredEndpoint:
         #: The ALPN list to offer.
         self.protocols: tuple[str, ...] = ()
 
-    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[Any]:
+    def connect(self, protocolFactory: Any) -> Deferred[Any]:
         """Connect, and return a Deferred that fires with the protocol after the TLS handshake.
 
         The Deferred fails with HandshakeFailed, or with the error of the wrapped endpoint.
         """
+        protocolFactory.noisy = False  # Otherwise, Twisted logs "Starting factory" and "Stopping factory" for each connection.
 
         async def connected() -> Any:
             factory = Secured(protocolFactory, self._context, self._clock, self._host, protocols=self.protocols)

@@ -117,6 +117,18 @@ def pooled_http_client(reactor: Any, files: TlsFiles) -> tuple[HTTPClient, web.H
     return endpoint_factory.http_client(pool), pool
 
 
+@implementer(IStreamClientEndpoint)
+class _QuietEndpoint:
+    """Wraps an endpoint, so that Twisted does not log "Starting factory" and "Stopping factory" for each connection."""
+
+    def __init__(self, endpoint: IStreamClientEndpoint) -> None:
+        self._endpoint = endpoint
+
+    def connect(self, protocolFactory: Any) -> Deferred[Any]:
+        protocolFactory.noisy = False
+        return self._endpoint.connect(protocolFactory)
+
+
 @implementer(IAgentEndpointFactory)
 class EndpointFactory:
     """Creates the TCP or TLS endpoints for the nodes' URLs.
@@ -140,7 +152,7 @@ class EndpointFactory:
         host = uri.host.decode("ascii").strip("[]")
         endpoint = host_endpoint(self._reactor, host, uri.port, CONNECT_TIMEOUT_SECONDS)
         if uri.scheme != b"https":
-            return endpoint
+            return _QuietEndpoint(endpoint)
         return SecuredEndpoint(endpoint, self._certificates.client_context, host, self._reactor)
 
     def endpoint(self, url: str) -> IStreamClientEndpoint:
