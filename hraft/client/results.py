@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import ClassVar, Literal, TypeAlias
+from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
@@ -16,7 +16,7 @@ fields_equal = Struct.__eq__
 class _WrappedValue(Struct, frozen=True):
     """A result that logs a warning if it is compared with a plain value, as in `client.get(key) == "on"`."""
 
-    _meant_fields: ClassVar[str] = "`.deleted_count`"
+    _meant_fields = "`.deleted_count`"
 
     def __eq__(self, other: object) -> bool:
         if isinstance(other, (str, bytes, int, float)):
