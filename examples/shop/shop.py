@@ -49,7 +49,8 @@ def current_settings() -> Settings:
 async def register(client: hraft.AsyncioClient) -> None:
     """List this instance for service discovery. After a crash, its key disappears with the lease."""
     async with await client.lease(ttl_seconds=10) as lease:
-        await client.put(f"web/services/shop/{ADDRESS}", ADDRESS, lease=lease.id)
+        # Each worker process has its own key, so the address stays listed while any worker runs.
+        await client.put(f"web/services/shop/{ADDRESS}/worker-{lease.id}", ADDRESS, lease=lease.id)
         await lease.ended()
 
 
@@ -134,7 +135,7 @@ async def index(user: str = "guest") -> dict[str, object]:
 async def instances() -> list[str]:
     """List the addresses of all running instances."""
     client: hraft.AsyncioClient = app.state.client
-    return [pair.text async for pair in client.items("web/services/shop/")]
+    return sorted({pair.text async for pair in client.items("web/services/shop/")})
 
 
 @app.put("/orders/{number}")

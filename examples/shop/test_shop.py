@@ -86,6 +86,23 @@ def test_the_instance_is_listed_and_writes_a_report(web: TestClient, store: Bloc
     wait_until(lambda: store.count("web/reports/") > 0)
 
 
+def test_an_instance_is_listed_once_while_any_of_its_workers_runs(web: TestClient, store: BlockingClient) -> None:
+    def leases() -> set[int | None]:
+        return {pair.lease for pair in store.items("web/services/")}
+
+    wait_until(leases)
+    first_leases = leases()
+    assert web.portal is not None
+    second_worker = web.portal.start_task_soon(shop.register, shop.app.state.client)
+    try:
+        wait_until(lambda: leases() - first_leases)
+        assert web.get("/instances").json() == [shop.ADDRESS]
+    finally:
+        second_worker.cancel()
+    wait_until(lambda: leases() <= first_leases)
+    assert web.get("/instances").json() == [shop.ADDRESS]
+
+
 def test_the_shop_survives_an_outage(web: TestClient, hraft_node: NodeProcess) -> None:
     assert web.put("/orders/1?user=ann").status_code == 201
     settings_and_flags = web.get("/").json()

@@ -8,6 +8,7 @@ from typing import Any
 from twisted.internet.task import deferLater
 
 from hraft.client.transactions import Put
+from hraft.lock_keys import lock_of
 from tests.client.client_cases import ClientTestCase
 from tests.support.client_examples import no_usage_warnings, recipe  # noqa: F401
 
@@ -38,6 +39,41 @@ class RecipeTests(ClientTestCase):
         self.assertEqual(["10.0.0.1:80"], self.done(self.names["addresses"](other, "web")))
         registered.addErrback(lambda _: None).cancel()
         self.assertEqual([], self.done(self.names["addresses"](other, "web")))
+
+    def test_an_address_is_listed_once_while_any_of_its_workers_runs(self) -> None:
+        workers = [self.begin(self.names["register"](self.new_client(), "web", "10.0.0.1:80")) for _ in range(2)]
+        self.cluster.advance(1)
+        for worker in reversed(workers):
+            self.assertEqual(["10.0.0.1:80"], self.done(self.names["addresses"](self.client, "web")))
+            worker.addErrback(lambda _: None).cancel()
+            self.cluster.advance(30)
+        self.assertEqual([], self.done(self.names["addresses"](self.client, "web")))
+
+    def test_a_key_without_a_worker_in_its_name_is_listed_too(self) -> None:
+        registered = self.begin(self.names["register"](self.client, "web", "a:80"))
+        self.addCleanup(registered.addErrback(lambda _: None).cancel)
+        for address in ("a:80", "b:80"):
+            self.done(self.client.put(f"web/services/web/{address}", address))
+        self.assertEqual(["a:80", "b:80"], self.done(self.names["addresses"](self.client, "web")))
+
+    def test_a_registration_does_not_look_like_a_lock(self) -> None:
+        """The last part of an etcd lock key is its lease id."""
+        registered = self.begin(self.names["register"](self.client, "web", "a:80"))
+        self.addCleanup(registered.addErrback(lambda _: None).cancel)
+        self.cluster.advance(1)
+        [pair] = self.done(self.client.get_many("web/services/")).pairs
+        self.assertIsNone(lock_of(pair.key, pair.lease or 0))
+
+    def test_a_stopped_sanic_worker_leaves_the_key_of_the_other_worker(self) -> None:
+        source = recipe("def announce(")
+        self.names["AsyncioClient"] = self.new_client
+        exec(source[source.index("async def announce") : source.index("@app.after_server_start")], self.names)
+        workers = [self.begin(self.names["announce"]()) for _ in range(2)]
+        self.cluster.advance(1)
+        workers[1].addErrback(lambda _: None).cancel()
+        self.cluster.advance(30)
+        self.assertEqual(1, self.done(self.client.count("web/services/shop")))
+        workers[0].addErrback(lambda _: None).cancel()
 
     def test_a_registration_ends_with_its_client(self) -> None:
         registered = self.begin(self.names["register"](self.client, "web", "10.0.0.1:80"))

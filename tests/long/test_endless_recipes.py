@@ -39,7 +39,7 @@ async def step(election):
     await asyncio.sleep(1)
 
 
-#: The further arguments of each recipe, and a key that it writes.
+#: The further arguments of each recipe, and the prefix of a key that it writes.
 USES = {
     "register": (("web", "host:80"), "web/services/web/host:80"),
     "lead": (("worker", step), "schedule"),
@@ -71,7 +71,7 @@ def test_each_endless_recipe_outlasts_an_outage(hraft_cluster, fault, nodes_coun
 
         assert [(name, task.exception()) for name, task in tasks if task.done()] == []
         for name in RECIPES:
-            pair = await observer.get(USES[name][1])
-            assert pair is not None and (pair.lease or pair.mod_revision > revision), name
+            pairs = [pair async for pair in observer.items(USES[name][1])]
+            assert any(pair.lease or pair.mod_revision > revision for pair in pairs), name
 
     cluster.run(main())

@@ -103,12 +103,16 @@ def test_gunicorn(cluster, environment):
 def test_the_stop_hook_of_sanic_revokes_the_lease(cluster, environment):
     (cluster.folder / "app.py").write_text(example(PAGE, "Sanic(") + SANIC)
     node = cluster.leader()
+
+    def is_listed():
+        return b"web/services/shop/" in node.ask("GET", "/v1/kv?prefix=web/services/").body
+
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
         serving(cluster, environment, listener, "app.py", str(listener.fileno())),
     ):
-        wait_until(lambda: node.get("web/services/shop"), "the key of the service")
-    assert not node.get("web/services/shop")
+        wait_until(is_listed, "the key of the service")
+    assert not is_listed()
 
 
 @pytest.mark.parametrize(
