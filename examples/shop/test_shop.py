@@ -20,7 +20,7 @@ def run_hraft(arguments: str) -> None:
 
 
 def import_files() -> None:
-    run_hraft("import settings.toml --prefix web/settings/ --model shop_settings:Settings --prune")
+    run_hraft("import settings.toml --prefix web/settings/ --model shop_settings:Settings")
     run_hraft("import flags.yaml --prefix web/flags/ --flags --prune")
 
 

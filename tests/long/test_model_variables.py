@@ -188,7 +188,7 @@ def test_a_local_value_does_not_hide_that_a_required_key_is_pruned(node, name):
 
     Path(".env").write_text("TOKEN=local")
     node.set({f"p/{name}": "a"})
-    [warning] = imports(
+    [warning, _] = imports(
         node, create_model("Settings", __base__=Base, **{name: (str, ...)}), "PORT=2", "--prune"
     ).stderr.splitlines()
     assert f"'p/{name}'" in warning

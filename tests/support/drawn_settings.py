@@ -328,6 +328,8 @@ def _import(store, model, name, text, imports, promise=Promise.SAME):
     for options in imports:
         before = store.keys()
         outcome = store.imports(text, name.rpartition(".")[2], *options, model=model)
+    # The list of pruned keys must not count as a warning about their values.
+    outcome = outcome._replace(warnings=[each for each in outcome.warnings if not each.startswith("--prune deletes '")])
     if outcome.exit_code:
         assert (2, before) == (outcome.exit_code, store.keys()), f"a refused import has written keys: {outcome}"
     elif WITH_MODEL[0] in options and not outcome.warnings:

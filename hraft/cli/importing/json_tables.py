@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import msgspec
 
 from hraft import limits
+from hraft.cli.importing.other_folders import AFTER_ROLLOUT
 from hraft.cli.store.key_files.entries import Warn, quoted
 from hraft.cli.store.key_files.nested import NonString, Typed, finite, json_of
 
@@ -151,9 +152,26 @@ def with_stored_entries(values: Mapping[bytes, bytes], stored: Mapping[bytes, by
     result = dict(values)
     for key, table in values.items():
         if isinstance(table, NonString) and key in stored and (merged := _merged(stored[key], table)) != table:
-            warn(f"the table {quoted(key)} keeps entries that are only in the store; --prune deletes them")
+            warn(f"the table {quoted(key)} keeps entries that are only in the store; delete them with --prune {AFTER_ROLLOUT}")
             result[key] = Table(merged)
     return result
+
+
+def has_name(values: Mapping[bytes, bytes], name: bytes) -> bool:
+    """Return whether `name` is one of these keys, or the path of an entry in their JSON. Every path into a list counts."""
+    if name in values:
+        return True
+    key = name
+    while b"/" in key:
+        key = key.rpartition(b"/")[0]
+        if key not in values:
+            continue
+        if values[key].lstrip().startswith(b"["):
+            return True
+        entries = {each.encode(): bytes(item) for each, item in (_entries(values[key]) or {}).items()}
+        if has_name(entries, name[len(key) + 1 :]):
+            return True
+    return False
 
 
 def _merged(stored: bytes, new: bytes) -> bytes:

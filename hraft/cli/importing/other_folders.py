@@ -13,6 +13,8 @@ from hraft.cli.store.key_files.entries import Warn
 from hraft.client.mirrors.settings.paths import by_other_folder
 
 _NAMED_COUNT: Final = 20
+#: Ends the advice to delete stored settings. A running program that still reads a deleted key gets its default.
+AFTER_ROLLOUT: Final = "once no older version of the program runs"
 
 
 def text_of(key: bytes) -> str:
@@ -35,12 +37,24 @@ def warn_of_pruned_folders(folders: Mapping[str, list[str]], warn: Warn) -> None
         warn(f"--prune deletes folders of which the file has no key: {listed}; if they must stay, --prefix is too short")
 
 
+def warning_of_folder(folder: str, keys_count: int, nearest: str | None) -> str:
+    """Return the warning of --model for an unread folder beside stored settings, such as that of a renamed nested model."""
+    suggestion = f"; or did you mean {nearest!r}?" if nearest else ""
+    return f"{_unread(folder, keys_count)}; if it holds old settings, delete it with `hraft del` {AFTER_ROLLOUT}{suggestion}"
+
+
+def _unread(folder: str, keys_count: int) -> str:
+    return (
+        f"{folder!r}: the model does not read this folder, which is only in the store and has {counted(keys_count, 'key', ',')}"
+    )
+
+
 def refusal_of_folder(prefix: str, folder: str, keys_count: int, nearest: str | None) -> str:
-    """Return the error message of --model for a stored folder that the model does not read."""
+    """Return the error message of --model for a stored folder, if the model reads no stored key at all."""
     base = prefix.removesuffix("/")
     example = f", such as {base + '/settings/'!r}" if base and not base.endswith("settings") else ""
     suggestion = f"; or did you mean {nearest!r}?" if nearest else ""
     return (
-        f"{folder!r}: the model does not read this folder, which is only in the store and has {counted(keys_count, 'key', ',')}; "
+        f"{_unread(folder, keys_count)}; "
         f"give the settings a longer prefix{example}, or delete the folder if no program needs it{suggestion}"
     )

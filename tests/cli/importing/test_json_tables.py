@@ -165,7 +165,7 @@ def test_keys_below_a_stored_table_get_a_warning_without_a_model(node, tmp_path)
     (file := tmp_path / "a.yaml").write_text("empty: {a: 1}\ntext: {a: 1}\noptions:\n  tls:\n    verify: 1\n  size: 2")
     for words, count in (["--dry-run"], 1), ([], 1), (["--prune"], 0):
         stderr = run(node, "import", str(file), "--prefix", "p/", *words)[0].stderr
-        assert 2 * count == stderr.count("warning")
+        assert 2 * count + words.count("--prune") == stderr.count("warning")
         assert count == stderr.count(": 'p/options/tls/verify' (line 5), 'p/options/size' (line 6);")
         assert count == stderr.count("'p/text' stays in the store, so a model ignores 'p/text/a' (line 2)")
 

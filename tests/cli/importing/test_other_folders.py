@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
-from pydantic import AliasPath, BaseModel, Field, create_model, model_validator
+from pydantic import AliasChoices, AliasPath, BaseModel, Field, create_model, model_validator
 
 from hraft.cli.store.history import undo_hint
 from tests.cli.cli_doubles import run
@@ -108,7 +108,7 @@ def test_flags_that_the_model_reads_are_pruned(store, model, value):
 @pytest.mark.parametrize(("text", "is_kept"), [("flags.new = true", False), ("[flags]", False), ("flags = '-O2'", True)])
 def test_flags_are_pruned_if_the_file_has_that_table(store, text, is_kept):
     fill(store, "flags/pay")
-    assert ("flags.new" not in text) == bool(imports(store, "--prune", text=text).warnings)
+    assert ("flags.new" not in text) == ("below 'p/flags/'" in imports(store, "--prune", text=text).messages)
     assert is_kept == ("flags/pay" in list(store.keys()))
 
 
@@ -116,13 +116,13 @@ def test_flags_are_pruned_if_the_file_has_that_table(store, text, is_kept):
 @pytest.mark.parametrize("options", [(), ("--dry-run",)])
 def test_each_pruned_folder_is_named_with_its_count(store, model, options):
     fill(store, "old", "db/old", "db/rows/1", "orders/1", "orders/2/paid", "settings/size")
-    [warning] = imports(store, "--prune", *options, model=model, text="db.port = 2").warnings
+    warning = imports(store, "--prune", *options, model=model, text="db.port = 2").warnings[0]
     assert ": 2 keys below 'p/orders/', 1 key below 'p/db/rows/', 1 key below 'p/settings/';" in warning
 
 
 def test_the_warning_names_the_largest_of_many_folders(store):
     fill(store, *(f"{number}/a" for number in range(30)), "orders/1", "orders/2")
-    [warning] = imports(store, "--prune").warnings
+    warning = imports(store, "--prune").warnings[0]
     assert "2 keys below 'p/orders/'" in warning
     assert "and 11 more folders" in warning
 
@@ -138,7 +138,50 @@ def test_a_refusal_has_one_line_for_a_folder_and_no_line_advises_pruning(store):
 
 def test_a_wrong_key_in_a_folder_of_the_model_is_still_named(store):
     fill(store, "db/hots", "flags/pay")
-    assert "--prune deletes it); did you mean 'p/db/host'?" in imports(store, model=Settings).messages
+    [warning] = imports(store, model=Settings).warnings
+    assert "did you mean 'p/db/host'?" in warning
+
+
+@pytest.mark.parametrize("read_key", ["size", "db/port"], ids=["in the file", "only in the store"])
+def test_a_folder_only_warns_if_the_model_reads_a_stored_key(store, read_key):
+    fill(store, "old", "database/host", "database/port")
+    store.put(read_key, "1")
+    outcome = imports(store, model=Settings)
+    assert (0, 2) == (outcome.exit_code, len(outcome.warnings))
+    assert "'p/database/'" in outcome.warnings[0]
+    assert "--prune" not in outcome.messages
+    assert b"off" == store.keys()["database/host"]
+
+
+@pytest.mark.parametrize(("name", "value"), [("", ""), ("settings/", ""), ("flags/pay", "on"), ("job/once", "2027-01-01")])
+def test_a_key_that_needs_no_field_does_not_hide_a_short_prefix(store, name, value):
+    store.put("settings/size", "1")
+    store.put(name, value)
+    assert 2 == imports(store, model=Settings).exit_code
+
+
+@pytest.mark.parametrize(("name", "text"), [("old", "old = 1"), ("old/a", "old.a = 1"), ("db/old", """db = '{"old": 1}'""")])
+def test_an_unknown_name_in_the_file_is_refused_even_if_it_is_stored(store, name, text):
+    store.put("size", "1")
+    store.put(name, "1")
+    assert 2 == imports(store, model=Settings, text=text).exit_code
+
+
+@pytest.mark.parametrize(("text", "exit_code"), [("size = 2", 0), ('dbs."/a/".port = 2', 0), ('dbs."/a/".old = 2', 2)])
+def test_an_unknown_name_in_a_json_table_is_refused_only_in_the_file(store, text, exit_code):
+    store.put("dbs", '{"/a/": {"old": 7}}')
+    outcome = imports(store, model=with_fields(dbs=(dict[str, Db], {})), text=text)
+    assert exit_code == outcome.exit_code
+    assert "/old': the model has no such field" in outcome.messages
+    assert all("older version" in each for each in outcome.warnings if "--prune" in each)
+    assert b"7" in store.keys()["dbs"]
+
+
+def test_the_warning_about_an_old_alias_mentions_the_older_version(store):
+    store.put("price", "7")
+    model = with_fields(cents=(int, Field(1, validation_alias=AliasChoices("cents", "price"))))
+    [warning] = imports(store, model=model, text="cents = 7").warnings
+    assert "older version" in warning
 
 
 def test_a_prefix_without_its_slash_is_refused_in_one_line(store):

@@ -73,6 +73,12 @@ def test_puts_and_deletions_are_one_revision_and_spare_locks_and_other_prefixes(
     assert revision + 1 == node.revision
 
 
+def test_pruning_names_the_first_few_keys_without_their_values(node):
+    node.set(numbered(20, value="SECRET"))
+    [line] = warnings(node.imports({}, *PRUNE)[0]).splitlines()
+    assert re.fullmatch(r"hraft: warning: --prune deletes 'p/0000'(, 'p/000.')+ and \d+ more", line)
+
+
 def test_a_dry_run_lists_deletions_without_their_values(node):
     node.set({"p/old": "SECRET"})
     lines = ["new\tp/a\t1", "deleted\tp/old\t", "1 key would change, 0 unchanged, 1 would be deleted"]
@@ -120,8 +126,9 @@ def test_every_wrong_and_unknown_key_is_named_without_its_value(node):
         "hraft: 'p/page_size': expected an integer",
         "hraft: 'p/db/port': expected an integer (it is only in the store, and --prune deletes it)",
         "hraft: 'p/db/hots': the model has no such field; did you mean 'p/db/host'?",
-        "hraft: 'p/old': the model has no such field (it is only in the store, and --prune deletes it)",
-        "hraft: the keys are not valid for Settings: 3 wrong, 2 unknown; nothing was written",
+        "hraft: warning: 'p/old': the model has no such field, and it is only in the store; "
+        "delete it with --prune once no older version of the program runs",
+        "hraft: the keys are not valid for Settings: 3 wrong, 1 unknown; nothing was written",
     ] == result.stderr.splitlines()
     assert 2 == result.exit_code
     assert revision == node.revision

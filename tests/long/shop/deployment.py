@@ -40,14 +40,15 @@ class Instance:
         self.address = f"127.0.0.1:{self.port}"
         self._process: subprocess.Popen[bytes] | None = None
 
-    def start(self, environment: dict[str, str]) -> None:
-        options = ["--app-dir", str(EXAMPLE), "--port", str(self.port), "--no-access-log"]
+    def start(self, environment: dict[str, str], release: Path = EXAMPLE) -> None:
+        options = ["--app-dir", str(release), "--port", str(self.port), "--no-access-log"]
         variables = {**environment, "SHOP_ADDRESS": self.address, "SHOP_REPORT_INTERVAL": "3s"}
         with self.log_path.open("ab") as log:
+            earlier_length = len(self.log())
             self._process = subprocess.Popen(
                 [sys.executable, "-m", "uvicorn", "shop:app", *options], cwd=self.folder, env=variables, stdout=log, stderr=log
             )
-        wait_until(lambda: "Uvicorn running" in self.log(), f"{self.folder.name} has started")
+        wait_until(lambda: "Uvicorn running" in self.log()[earlier_length:], f"{self.folder.name} has started")
 
     def ask(self, method: str, path: str) -> Reply:
         with closing(http.client.HTTPConnection(self.address, timeout=PATIENCE_SECONDS)) as connection:
@@ -174,6 +175,18 @@ class Deployment:
     def start_instances(self) -> None:
         for instance in self.instances:
             instance.start(self._environment(instance.folder / "web.token"))
+
+    def restart_instance(self, instance: Instance, release: Path) -> None:
+        instance.terminate()
+        instance.start(self._environment(instance.folder / "web.token"), release)
+
+    def write_release(self, price_name: str) -> Path:
+        """Return a folder with a version of the shop and its current settings, in which the price has the given name."""
+        release = self.folder / f"release-{price_name}"
+        release.mkdir()
+        for source in (EXAMPLE / "shop.py", EXAMPLE / "shop_settings.py", self.folder / "settings.toml"):
+            (release / source.name).write_text(source.read_text("utf-8").replace("price_cents", price_name), "utf-8")
+        return release
 
     def close(self) -> None:
         for instance in self.instances:

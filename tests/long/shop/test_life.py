@@ -14,7 +14,7 @@ import pytest
 
 from tests.long.shop import checks
 from tests.long.shop.customers import Customers
-from tests.long.shop.deployment import Deployment, documented
+from tests.long.shop.deployment import Deployment, Instance, documented
 from tests.releases import unpack_source
 from tests.support.processes import Node, ProcessCluster, wait_until
 from tests.support.requirements import require
@@ -32,6 +32,11 @@ PRICE_CENTS = 1300
 
 # The patterns of the warnings that are right in each situation.
 INVALID_PRICE = ("keeps its last good value: 'web/settings/price_cents'",)
+RENAMED_PRICE = (
+    "ignores 'web/settings/(price|unit)_cents'",
+    "'web/settings/(price|unit)_cents': the model has no such field",
+    "--prune deletes 'web/settings/(price|unit)_cents'$",
+)
 OLD_TOKEN = ("failed login",)
 NODE_IS_DOWN = (
     "lost the connection to",
@@ -82,6 +87,8 @@ def test_the_shop_keeps_working_through_its_life(shop: Deployment, customers: Cu
         undo_invalid_price(shop, customers)
     with step():
         import_settings_from_backup(shop, customers)
+    with step(RENAMED_PRICE, may_repeat_job=True):
+        rename_price_and_roll_back(shop, customers)
     with step(OLD_TOKEN):
         rotate_token(shop)
     with step(OUTAGE, may_repeat_job=True):
@@ -148,6 +155,45 @@ def import_settings_from_backup(shop: Deployment, customers: Customers) -> None:
     shop.as_web(documented(README, "price_cents 900"))
     customers.wait_for_more_orders()
     shop.as_web(documented(HISTORY, "before.json"))
+
+
+def rename_price_and_roll_back(shop: Deployment, customers: Customers) -> None:
+    """No order may get the default price. There is one rollback before the pruning, and one after it."""
+    old, new = "price_cents", "unit_cents"
+    releases = {name: shop.write_release(name) for name in (old, new)}
+    importing, pruning = documented(README, "hraft import settings.toml").splitlines()
+    running = dict.fromkeys(shop.instances, old)
+    customers.wait_for_more_orders()
+    earlier_orders = customers.confirmed()
+
+    def check_prices() -> None:
+        customers.wait_for_more_orders()
+        for instance, name in running.items():
+            assert PRICE_CENTS == instance.ask("GET", "/").json()["settings"][name]
+
+    def run(command: str, name: str) -> str:
+        output = shop.as_web(f"cd {releases[name].name}; {command}")
+        check_prices()
+        return output
+
+    def roll_out(name: str, instances: list[Instance]) -> None:
+        for instance in instances:
+            with customers.paused():
+                shop.restart_instance(instance, releases[name])
+            running[instance] = name
+            check_prices()
+
+    run(importing, new)
+    roll_out(new, shop.instances[:1])
+    roll_out(old, shop.instances[:1])
+    roll_out(new, shop.instances)
+    assert f"--prune deletes 'web/settings/{old}'" in run(pruning, new)
+
+    run(importing, old)
+    roll_out(old, shop.instances)
+    run(pruning, old)
+    charged = {order["cents"] for number, order in customers.confirmed().items() if number not in earlier_orders}
+    assert {PRICE_CENTS, PRICE_CENTS * 90 // 100} == charged
 
 
 def rotate_token(shop: Deployment) -> None:
