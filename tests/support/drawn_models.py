@@ -464,7 +464,9 @@ def judge(kind, is_pydantic):
                 other, message = of_mirror(more)
                 if other == expected:
                     continue
-                if other is None and "unheard" in message and not set(place[:-1]) <= set(re.split(r"[.\n]", of_library(more))):
+                # The message lists only the first five keys of the error.
+                is_blamed = other is None and "unheard" in f"{message} {getattr(_mirrored(model, more)[0], 'keys', ())}"
+                if is_blamed and not set(place[:-1]) <= set(re.split(r"[.\n]", of_library(more))):
                     continue  # The library refuses it under another name of its table, so only an error can name it.
                 if other is None and isinstance(of_library(more), str) and place[0] == "outer" and "old_" in "".join(place[:-1]):
                     continue  # A known limit: below an alias path and an old name, the mirror refuses it like the library.
