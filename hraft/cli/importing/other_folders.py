@@ -40,7 +40,10 @@ def warn_of_pruned_folders(folders: Mapping[str, list[str]], warn: Warn) -> None
 def warning_of_folder(folder: str, keys_count: int, nearest: str | None) -> str:
     """Return the warning of --model for an unread folder beside stored settings, such as that of a renamed nested model."""
     suggestion = f"; or did you mean {nearest!r}?" if nearest else ""
-    return f"{_unread(folder, keys_count)}; if it holds old settings, delete it with `hraft del` {AFTER_ROLLOUT}{suggestion}"
+    return (
+        f"{_unread(folder, keys_count)}; if it holds current settings or data, --prefix is too short; "
+        f"if it holds old settings, delete it with `hraft del` {AFTER_ROLLOUT}{suggestion}"
+    )
 
 
 def _unread(folder: str, keys_count: int) -> str:
@@ -56,5 +59,6 @@ def refusal_of_folder(prefix: str, folder: str, keys_count: int, nearest: str | 
     suggestion = f"; or did you mean {nearest!r}?" if nearest else ""
     return (
         f"{_unread(folder, keys_count)}; "
-        f"give the settings a longer prefix{example}, or delete the folder if no program needs it{suggestion}"
+        f"give the settings a longer prefix{example}, or delete the folder if no program needs it; "
+        f"if all settings have new names, first set one of them with `hraft put`{suggestion}"
     )

@@ -125,6 +125,7 @@ def test_every_wrong_and_unknown_key_is_named_without_its_value(node):
         "hraft: 'p/name': it is missing, and has no default",
         "hraft: 'p/page_size': expected an integer",
         "hraft: 'p/db/port': expected an integer (it is only in the store, and --prune deletes it)",
+        "hraft: warning: do not delete a key that an older version of the program still reads; give the new setting another name",
         "hraft: 'p/db/hots': the model has no such field; did you mean 'p/db/host'?",
         "hraft: warning: 'p/old': the model has no such field, and it is only in the store; "
         "delete it with --prune once no older version of the program runs",
