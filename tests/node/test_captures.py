@@ -178,8 +178,9 @@ def test_a_stopping_node_ends_all_that_waits():
 # --- other iterators ---------------------------------------------------------------------------------
 
 
-def test_commands_do_not_wait_for_the_download_of_a_backup():
+def test_commands_do_not_wait_for_the_download_of_a_backup_or_for_the_thread_of_snapshots():
     cluster = cluster_of(Lazy)
+    cluster.the_leader().background.hang()
     service = cluster.the_leader().service
     backup = Outcome(service.backup())
     cluster.wait_for(service.submit(b"1"), within_seconds=0.1)
@@ -210,7 +211,7 @@ def test_commands_wait_three_seconds_for_a_huge_copy(caplog):
 def test_waiting_entries_do_not_make_a_node_behind():
     cluster = cluster_of(Lazy, 3)
     follower = cluster.followers()[0]
-    follower.background.hang()
+    follower.transfers.hang()
     follower.service.backup()
     count_up(cluster, 30)
     cluster.run(0.5)

@@ -162,7 +162,10 @@ class FakeNode:
     def when_applied(self, index: int) -> Deferred[int]:
         return self.confirm_read()
 
-    async def backup(self) -> Backup:
+    def backup(self):
+        return succeed(self._backup())
+
+    def _backup(self) -> Backup:
         def counted(function: Callable[..., Any], *arguments: Any) -> Deferred[Any]:
             self.parts_count += 1
             return succeed(function(*arguments))

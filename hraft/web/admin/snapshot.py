@@ -10,6 +10,7 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from hraft import limits
+from hraft.errors import ReadFailed
 from hraft.http.messages import Request, Response, headers_of
 from hraft.http.problems import Problem, stopping
 from hraft.http.streams import StreamedResponse
@@ -64,27 +65,29 @@ class SnapshotApi:
         self._waiting_count += 1
         try:
             await node.confirm_read()
-            if self._is_stopped:
-                raise stopping()
-            backup = await node.backup()
         finally:
             self._waiting_count -= 1
         if self._is_stopped:
             raise stopping()
         headers = headers_of(b"application/x-ndjson")
-        index = (b"X-Hraft-Index", b"%d" % backup.snapshot.index)
+        index = (b"X-Hraft-Index", b"%d" % node.status().applied_index)
+        # Send the headers while an application's state is still being read. Otherwise the client would time out, and each of its
+        # retries would start to read the state again.
+        backup = node.backup()
         return Response(200, headers, varying=(index,), stream=lambda response: self._begin(response, backup))
 
-    def _begin(self, response: StreamedResponse, backup: Backup) -> None:
+    def _begin(self, response: StreamedResponse, backup: Deferred[Backup]) -> None:
         stream = _Stream(response, self._clock)
         self._streams.add(stream)
         stream.sending = Deferred.fromCoroutine(self._send(stream, backup))
 
-    async def _send(self, stream: _Stream, backup: Backup) -> None:
+    async def _send(self, stream: _Stream, backup: Deferred[Backup]) -> None:
         try:
-            await stream.send(backup)
+            await stream.send(await backup)
         except CancelledError:  # The client has disconnected.
             pass
+        except ReadFailed:  # The node has stopped.
+            stream.break_off()
         except Exception:
             _log.failure("a backup was interrupted")
             stream.break_off()
