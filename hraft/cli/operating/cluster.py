@@ -458,7 +458,7 @@ def add(session: Session, node_id: str, raft_address: str, learner: bool) -> Non
 @pass_session
 def remove(session: Session, node_id: str) -> None:
     """Remove a member permanently. Its data stays on its disk. Rejected if the cluster would lose its quorum."""
-    _change(session, node_id, lambda client: client.remove_member(node_id))
+    _remove(session, node_id, lambda client: client.remove_member(node_id))
     _done(session, f"removed {node_id}", {"id": node_id, "removed": True})
 
 
@@ -471,7 +471,7 @@ def replace(session: Session, node_id: str) -> None:
     The new node takes over the member's name. The request is rejected while the old node still responds, or if the cluster would
     lose its quorum.
     """
-    _change(session, node_id, lambda client: client.replace_member(node_id))
+    _remove(session, node_id, lambda client: client.replace_member(node_id))
     words = f"{node_id} can join again: start it with --join and an empty data directory, unless it is already trying to join"
     _done(session, words, {"id": node_id, "replaced": True})
 
@@ -496,6 +496,24 @@ def transfer(session: Session, node_id: str | None) -> None:
     """
     leader = _change(session, node_id, lambda client: client.transfer_leadership(node_id))
     _done(session, f"{leader} leads", {"leader": leader})
+
+
+def _remove(session: Session, node_id: str, removal: Callable[[Client], Awaitable[object]]) -> None:
+    """Run the removal of a member, and warn if a node of another cluster runs at that member's address.
+
+    A first node that has lost its directory pauses only while the members dial it, and the removal ends their dials.
+    """
+
+    async def change(client: Client) -> None:
+        alarms = _alarms_of([await client.status()], "foreign_member")
+        await removal(client)
+        if any(node_id in alarm["members"] for alarm in alarms):
+            session.warn(
+                f"a node of another cluster runs at the address of {node_id}; if clients use that address, STOP THAT NODE NOW, "
+                "because even a paused node serves its own data ten seconds after this removal"
+            )
+
+    _change(session, node_id, change)
 
 
 def _change(session: Session, node_id: str | None, change: Callable[[Client], Awaitable[T]]) -> T:

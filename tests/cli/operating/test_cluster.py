@@ -86,21 +86,23 @@ class ClusterTests(TestCase):
 
     def test_changing_members(self) -> None:
         """What was asked, in words or JSON; a node that is still catching up is asked for again until the time is over."""
-        client = DoubleClient(add_member="learner", remove_member=None, promote_member=None, transfer_leadership="n1")
+        client = DoubleClient(status={}, add_member="learner", remove_member=None, promote_member=None, transfer_leadership="n1")
         self.assertEqual("n3 is a learner\n", run(client, "members", "add", "n3", "d:1", "--learner")[1])
         self.assertEqual(("add_member", ("n3", "d:1"), {"learner": True}), client.asked[-1])
         self.assertEqual("n3 is now a voter\n", run(client, "members", "promote", "n3")[1])
         self.assertEqual({"id": "n3", "removed": True}, json.loads(run(client, "members", "remove", "n3", is_json=True)[1]))
         self.assertEqual({"leader": "n1"}, json.loads(run(client, "transfer", is_json=True)[1]))
         self.assertEqual(("transfer_leadership", (None,), {}), client.asked[-1])
-        refused = DoubleClient(remove_member=Refused("it would cost the quorum", "change_refused", 409), cluster=self.VIEW)
+        refused = DoubleClient(
+            status={}, remove_member=Refused("it would cost the quorum", "change_refused", 409), cluster=self.VIEW
+        )
         result, _ = run(refused, "members", "remove", "n1")
         self.assertEqual((5, "hraft: it would cost the quorum (change_refused)\n"), (result.exit_code, result.stderr))
 
     def test_an_unknown_name(self) -> None:
         """The error lists the names of the members, which are their Raft addresses by default."""
         calls = ("remove_member", "replace_member", "promote_member", "transfer_leadership")
-        client = DoubleClient(cluster=self.VIEW, **dict.fromkeys(calls, Refused("no member", "change_refused", 409)))
+        client = DoubleClient(status={}, cluster=self.VIEW, **dict.fromkeys(calls, Refused("no member", "change_refused", 409)))
         for command in ("members remove", "members replace", "members promote", "transfer"):
             result, _ = run(client, *command.split(), "x")
             self.assertEqual(5, result.exit_code)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
 import sys
 import time
 
@@ -288,6 +289,18 @@ def test_a_stranger_at_the_address_of_a_member(cluster: ProcessCluster) -> None:
     wait_until(lambda: sorted(alarms()) == expected, "there are alarms")
     first.kill()
     wait_until(lambda: not alarms(), "the alarm ends")
+
+
+def test_replacing_a_first_node_that_still_runs_gets_a_warning(cluster: ProcessCluster) -> None:
+    first, second, _ = cluster.start(3)
+    first.kill()
+    shutil.rmtree(first.directory)
+    first.start()
+    second.wait_for_log("foreign_member")
+    command = [sys.executable, "-m", "hraft", "-e", second.http_address, "members", "replace", first.node_id]
+    done = subprocess.run(command, env=cluster.environment, capture_output=True, text=True, timeout=60)
+    assert 0 == done.returncode, done.stderr
+    assert "STOP THAT NODE NOW" in done.stderr
 
 
 def test_serve_with_one_line_for_all_nodes(cluster: ProcessCluster) -> None:
