@@ -69,6 +69,7 @@ nav:
       - Patroni: patroni.md
   - Operate:
       - Deploying: deploying.md
+      - Zones and regions: zones.md
       - Containers and Kubernetes: kubernetes.md
       - Proxies: proxies.md
       - Running a node: operating.md

@@ -135,6 +135,8 @@ BACKUP_UNREAD_SECONDS = 60.0
 MEMBERS_COUNT = 64
 NODE_ID_CHARACTERS_COUNT = 256
 ADDRESS_CHARACTERS_COUNT = 512
+#: An election timeout counts as too short if it is below this many round trips between two voters.
+ELECTION_ROUND_TRIPS_COUNT = 4
 #: The maximum number of connections from other nodes.
 PEER_CONNECTIONS_COUNT = 128
 #: File descriptors that are reserved for uses other than client connections: two connections from and to each member, rejected

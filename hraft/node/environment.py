@@ -61,6 +61,8 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     #: The feature level (version of the log's command format) to which this node raises its cluster without being asked. The
     #: simulator lowers it to imitate nodes of earlier releases.
     feature_level: int = FEATURE_LEVEL
+    #: Whether this node leads only if no other voter can. The transport's identity must have the same value.
+    avoids_leadership: bool = False
 
 
 def check_clock(clock: IReactorTime) -> None:

@@ -145,6 +145,22 @@ class EventLog:
 
     # --- Raft ------------------------------------------------------------------------------------
 
+    def avoiding_leadership(self, words: str) -> None:
+        self.history.add(ELECTION, f"{self._node_id} {words}")
+        _log.info("{node}: {words}", node=self._node_id, words=words)
+
+    def election_timeout_too_short(self, timeout_seconds: float, voter: str, round_trip_seconds: float) -> None:
+        """Warn that the round trip to another voter is too long for the election timeout."""
+        _log.warn(
+            "{node}: the election timeout of {timeout_ms} ms is too short for the round trip of {round_trip_ms} ms to {peer}; "
+            "give all nodes an --election-timeout of ten times the longest round trip between voters, which `hraft doctor` "
+            "shows: docs/zones.md#the-election-timeout",
+            node=self._node_id,
+            timeout_ms=round(timeout_seconds * 1000),
+            round_trip_ms=round(round_trip_seconds * 1000),
+            peer=voter,
+        )
+
     def decided(self, words: str) -> None:
         """Log a decision of the Raft core, such as a vote or the discarding of entries, unless it was logged recently.
 
@@ -254,6 +270,15 @@ class EventLog:
 
     def snapshot_installed(self, snapshot: Snapshot) -> None:
         self._snapshot("{node}: installed the received snapshot at entry {index} of term {term}", snapshot)
+
+    def receiving_snapshot(self, sender: str, received_bytes: int, total_bytes: int) -> None:
+        _log.info(
+            "{node}: receiving a snapshot from {peer}: {received_mib:.1f} of {total_mib:.1f} MiB",
+            node=self._node_id,
+            peer=sender,
+            received_mib=received_bytes / 2**20,
+            total_mib=total_bytes / 2**20,
+        )
 
     def snapshot_received(self, snapshot: Snapshot, sender: str) -> None:
         self._snapshot("{node}: received a snapshot at entry {index} of term {term} from {peer}", snapshot, sender)

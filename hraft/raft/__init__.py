@@ -29,6 +29,7 @@ the main modules with the rules and the sections that they implement:
     follower.py     AppendEntries and InstallSnapshot           3.5, 5.1
     membership.py   configuration changes                       4
     read_index.py   linearizable reads without a log entry      6.4
+    avoidance.py    voters that prefer not to lead
     log.py          the log, and which part of it is persisted  3.8
     state.py        all state of a node                         Figure 3.1
     node.py         `RaftNode`: term checks, dispatch           3.3

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from hraft.errors import BadMessage
-from hraft.raft import leader, quorum
+from hraft.raft import avoidance, leader, quorum
 from hraft.raft.explanations import explain_vote
 from hraft.raft.quorum import VoteResult
 from hraft.raft.state import Campaign, RaftState
@@ -32,7 +32,8 @@ def tick(state: RaftState) -> None:
     state.ticks_since_leader += 1
     state.election_ticks += 1
     is_alone = tuple(state.configuration.voters) == (state.node_id,)
-    if state.election_ticks >= state.randomized_election_timeout_ticks or (is_alone and state.campaign is None):
+    timeout_ticks = state.randomized_election_timeout_ticks + avoidance.campaign_delay_ticks(state)
+    if state.election_ticks >= timeout_ticks or (is_alone and state.campaign is None):
         campaign(state)
     elif state.campaign is not None and state.election_ticks % state.settings.heartbeat_interval_ticks == 0:
         _request_votes(state, state.campaign)
@@ -42,7 +43,7 @@ def leader_disconnected(state: RaftState, has_timeout_passed: bool) -> None:
     """Shorten the election timeout, because there is no connection to the leader and the leader has probably crashed.
 
     The random timeout is replaced by one that depends on the node's position among the sorted voter ids. The voters then time out
-    one after another, so the first one usually wins without a split vote.
+    one after another, so the first one usually wins without a split vote. Voters that avoid leadership come last.
 
     An overloaded node skips ticks, so that it reads waiting heartbeats before it times out. No heartbeat can be waiting on a
     closed connection. So if the election timeout has passed by the clock (`has_timeout_passed`), the timers catch up.
@@ -51,7 +52,8 @@ def leader_disconnected(state: RaftState, has_timeout_passed: bool) -> None:
     """
     if state.campaign is not None or state.node_id not in state.configuration.voters:
         return
-    turn = sum(voter < state.node_id for voter in state.configuration.voters if voter != state.leader_id)
+    ranks = {voter: (avoidance.campaigns_last(state, voter), voter) for voter in state.configuration.voters}
+    turn = sum(rank < ranks[state.node_id] for voter, rank in ranks.items() if voter != state.leader_id)
     settings = state.settings
     if has_timeout_passed:
         state.ticks_since_leader = max(state.ticks_since_leader, settings.election_timeout_ticks)

@@ -6,7 +6,7 @@ See Sections 3.5, 3.6.2, 3.10 and 10.2.1 of Ongaro's dissertation.
 from __future__ import annotations
 
 from hraft.errors import BadMessage, ChangeRefused, NotLeader
-from hraft.raft import quorum
+from hraft.raft import avoidance, quorum
 from hraft.raft.codec import new_entry
 from hraft.raft.progress import CatchUp, Progress, ProgressState
 from hraft.raft.state import Leadership, RaftState, Transfer
@@ -362,7 +362,7 @@ def start_transfer(state: RaftState, target: str | None) -> None:
     """Start a leadership transfer to `target`. None chooses the voter with the longest log among those that could lead.
 
     Raises NotLeader if this node is not the leader. Raises ChangeRefused if a transfer is in progress, if no voter can be chosen,
-    or if the target is this node, is not a voter, or could not serve clients yet.
+    or if the target is this node, is not a voter, avoids leadership, or could not serve clients yet.
     """
     leadership = state.leadership
     if leadership is None:
@@ -371,7 +371,10 @@ def start_transfer(state: RaftState, target: str | None) -> None:
         raise ChangeRefused(f"leadership is being transferred to {leadership.transfer.target} already", temporary=True)
     if target == state.node_id:
         raise ChangeRefused(f"{target!r} is the leader already")
-    target = _best_target(state, leadership) if target is None else target
+    if target is None:
+        target = _best_target(state, leadership)
+    else:
+        avoidance.check_named_target(state, leadership, target)
     if target is None:
         raise ChangeRefused("no other voter responds and is ready to lead", temporary=True)
     if target not in state.configuration.voters:
@@ -387,7 +390,7 @@ def _best_target(state: RaftState, leadership: Leadership) -> str | None:
     """Return the voter with the longest log among the followers that respond and could serve clients; None if there is none."""
     progress, voters = leadership.progress, state.configuration.voters
     ready = [peer for peer in progress if peer in voters and progress[peer].reason_not_to_lead is None]
-    return max(ready, key=lambda peer: progress[peer].match_index, default=None)
+    return max(avoidance.preferred_targets(state, leadership) or ready, key=lambda peer: progress[peer].match_index, default=None)
 
 
 def _send_timeout_now(state: RaftState, leadership: Leadership, transfer: Transfer) -> None:
@@ -429,6 +432,14 @@ def transfer_if_behind(state: RaftState, leadership: Leadership) -> None:
     is_early = leadership.ticks < state.settings.election_timeout_ticks
     if leadership.has_caught_up or leadership.transfer is not None or is_early:
         return
-    target = _best_target(state, leadership)
+    if _best_target(state, leadership) is not None:
+        start_transfer(state, None)
+
+
+def transfer_if_avoiding(state: RaftState, leadership: Leadership) -> None:
+    """Transfer leadership if this leader runs with --avoid-leadership, and the rules of `hraft.raft.avoidance` find a target."""
+    if not state.avoidance.avoiders:
+        return
+    target = avoidance.tick_leader(state, leadership, lambda: append(state, leadership, EntryKind.NOOP).index)
     if target is not None:
         start_transfer(state, target)

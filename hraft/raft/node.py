@@ -6,12 +6,12 @@ its random source `choose` returns the same numbers.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from hraft.errors import BadMessage, NotLeader, ProposalDropped, ReadFailed
 from hraft.feature_level import FEATURE_LEVEL
-from hraft.raft import election, follower, leader, membership, quorum
+from hraft.raft import avoidance, election, follower, leader, membership, quorum
 from hraft.raft.codec import new_entry
 from hraft.raft.explanations import explain_vote
 from hraft.raft.state import Leadership, RaftState
@@ -113,6 +113,7 @@ class RaftNode:
         """Advance the node's timers by one tick, which may trigger a heartbeat or an election."""
         state = self.state
         state.persistence.ticks_in_flight += 1
+        avoidance.count_short_terms(state)
         if state.leadership is not None:
             _tick_leader(state, state.leadership)
         else:
@@ -218,6 +219,11 @@ class RaftNode:
         from learner to voter. It still votes and acknowledges entries as usual.
         """
         self.state.is_behind = is_behind
+
+    def set_avoidance(self, avoiders: Collection[str], preferred: Collection[str]) -> None:
+        """Set which voters run with and without --avoid-leadership. Leave out the voters that are not connected."""
+        self.state.avoidance.avoiders = avoiders
+        self.state.avoidance.preferred = preferred
 
     def message_arriving(self, sender: str) -> None:
         """Record that part of a message from `sender` has arrived, which can count as contact with the sender.
@@ -549,6 +555,7 @@ def _tick_leader(state: RaftState, leadership: Leadership) -> None:
     leader.tick_reads(state, leadership)
     leader.tick_transfer(state, leadership)
     leader.transfer_if_behind(state, leadership)
+    leader.transfer_if_avoiding(state, leadership)
     membership.promote_caught_up_learner(state, leadership)
     leadership.ticks += 1
     if leadership.ticks % state.settings.heartbeat_interval_ticks == 0:

@@ -7,7 +7,8 @@ node has that role. `RaftState.become_follower` is defined here because the code
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from enum import Enum, auto
 
 import msgspec
 
@@ -89,6 +90,44 @@ class Transfer(msgspec.Struct):
     is_timeout_now_sent: bool = False
 
 
+class Avoidance(msgspec.Struct):
+    """A node's state for the rules of `hraft.raft.avoidance`."""
+
+    #: The node's term at the last tick.
+    term: int
+    #: The voters with and without --avoid-leadership, among this node and the connected voters.
+    avoiders: Collection[str] = ()
+    preferred: Collection[str] = ()
+    #: The remaining time until `term` no longer counts as short. The term in which a node starts has an unknown age, and does not
+    #: count as short.
+    ticks_until_steady: int = 0
+    short_terms_count: int = 0
+    hand_overs_count: int = 0
+
+
+class HandOverStep(Enum):
+    """What a leader with --avoid-leadership has done in the last tick."""
+
+    NO_TARGET = auto()
+    PAUSING = auto()
+    TESTING = auto()
+    TOO_SLOW = auto()
+    TRANSFERRING = auto()
+
+
+class HandOver(msgspec.Struct):
+    """The leader's state for the rules of `hraft.raft.avoidance`."""
+
+    step: HandOverStep | None = None
+    target: str = ""
+    #: The index of the no-op that tests the speed of the disks and the network.
+    test_index: int = 0
+    #: For how long each preferred voter has been ready to lead.
+    ready_ticks: dict[str, int] = msgspec.field(default_factory=dict)
+    #: The leader's last index at each tick of the last half election timeout, oldest first.
+    recent_indexes: deque[int] = msgspec.field(default_factory=deque)
+
+
 class Leadership(msgspec.Struct):
     """The state that only a leader has. It is created anew each time the node wins an election."""
 
@@ -105,6 +144,7 @@ class Leadership(msgspec.Struct):
     ticks: int = 0
     #: Whether this node was able to serve clients (`RaftState.is_behind` was false) during at least one tick in this term.
     has_caught_up: bool = False
+    hand_over: HandOver = msgspec.field(default_factory=HandOver)
 
 
 class RaftState:
@@ -138,6 +178,7 @@ class RaftState:
         self.applied_index = self.snapshot_index
         #: Whether this node could not serve clients as a leader: see `RaftNode.set_behind`.
         self.is_behind = False
+        self.avoidance = Avoidance(self.term)
         #: A log index at which a leader has a different entry than this node, or lacks a committed entry, in a way that only data
         #: loss can explain. 0 if there is no such conflict. After a conflict, this node accepts no more entries, so that its log
         #: is preserved.

@@ -59,6 +59,8 @@ class Settings(msgspec.Struct, frozen=True):
     uncommitted_bytes: int = UNCOMMITTED_BYTES
     uncommitted_entries_count: int = UNCOMMITTED_ENTRIES_COUNT
     waiting_reads_count: int = WAITING_READS_COUNT
+    #: The ten seconds in the rules of `hraft.raft.avoidance`, after which a term or a ready voter counts as steady.
+    steady_ticks: int = 500
 
     def __post_init__(self) -> None:
         for name in self.__struct_fields__:

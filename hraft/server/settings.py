@@ -67,3 +67,5 @@ class NodeSettings(msgspec.Struct, frozen=True):
     quota_bytes: int | None = None
     #: Whether this start, and each later start on the same data directory, fails without a user file.
     requires_auth: bool = False
+    #: Whether this node leads only if no voter without this setting can.
+    avoids_leadership: bool = False

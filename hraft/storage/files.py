@@ -113,6 +113,7 @@ class LocalFile:
     def __init__(self, path: str, flags: int, counters: DiskCounters | None = None) -> None:
         self.path = path
         self._counters = counters
+        self._is_log = counters is not None and path.rpartition("/")[0] == counters.log_directory
         try:
             self._descriptor = posix_calls.open(path, flags, 0o600)
         except OSError as error:
@@ -161,7 +162,7 @@ class LocalFile:
         except OSError:
             self._counters.failed()
             raise
-        self._counters.synced(began_seconds)
+        self._counters.synced(began_seconds, self._is_log)
 
     def fsync(self) -> None:
         fsync(self._descriptor)

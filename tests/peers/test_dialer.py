@@ -83,7 +83,7 @@ class DiallingTests(PeersTestCase):
         self.network.silent.add("n2:1")
         self.node.transport.set_peers({"n2": "n2:1"})
         self.assert_pauses([PEER_DIAL_TIMEOUT_SECONDS + 0.05], self.pauses(PEER_DIAL_TIMEOUT_SECONDS + 0.2))
-        self.assertEqual(1, len([line for line in self.lines if "no response within 2.0 s" in line]), self.lines)
+        self.assertEqual(1, len([line for line in self.lines if "no response within 3.0 s" in line]), self.lines)
 
     @pytest.mark.scenario("N8")
     def test_an_unanswered_hello_times_out(self) -> None:

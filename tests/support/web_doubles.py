@@ -115,6 +115,15 @@ class FakeNode:
     #: Of backups, made so far.
     parts_count: int = 0
 
+    _election_timeout_seconds = 0.4
+    _avoids_leadership = False
+
+    def _round_trips_seconds(self):
+        return {}
+
+    def _voters_avoiding_leadership(self):
+        return []
+
     def upgrade_waits_for(self) -> tuple[str, ...]:
         return ()
 

@@ -243,6 +243,8 @@ def _node(told: dict[str, Any]) -> dict[str, Any]:
         "version": told["version"],
         "feature_level": told.get("feature_level", 0),
         "upgrade_waits_for": told.get("upgrade_waits_for", []),
+        "avoids_leadership": told.get("avoids_leadership", False),
+        "round_trip_seconds": told.get("round_trip_seconds", {}),
         "backups": told.get("backups"),
         "disk": told.get("disk"),
         "alarms": told.get("alarms", []),
@@ -252,6 +254,8 @@ def _node(told: dict[str, Any]) -> dict[str, Any]:
 _COLUMNS = ("ID", "ROLE", "TERM", "LEADER", "COMMITTED", "APPLIED", "LAG", "REVISION", "KEYS", "AGE", "FREE DISK", "VERSION")
 #: The columns for a terminal, in order of importance, because the last columns are omitted if the terminal is narrow.
 _TERMINAL_COLUMNS = ("ID", "ROLE", "TERM", "LAG", "KEYS", "FREE DISK", "REVISION", "VERSION")
+#: A column that is shown only if a node runs with --avoid-leadership.
+_LEADERSHIP = "LEADERSHIP"
 _UNREACHABLE = "unreachable"
 #: The message for a member that has not responded, keyed by whether the member is online. None means unknown.
 _UNREACHED = {
@@ -264,6 +268,8 @@ _COLOURS = {"leader": "green", _UNREACHABLE: "red", "removed": "yellow"}
 
 def _status_rows(nodes: list[dict[str, Any]], columns: tuple[str, ...]) -> list[list[str]]:
     rows = [dict(zip(_COLUMNS, _status_row(node), strict=True)) for node in nodes]
+    for row, node in zip(rows, nodes, strict=True):
+        row[_LEADERSHIP] = "avoids" if node.get("avoids_leadership") else "-"
     return [[row[column] for column in columns] for row in rows]
 
 
@@ -281,7 +287,11 @@ def _print(session: Session, report: _Report) -> None:
         for node in nodes:
             session.printing.document(node)
         return
-    columns = _TERMINAL_COLUMNS if session.printing.is_terminal else _COLUMNS
+    columns: tuple[str, ...] = _TERMINAL_COLUMNS if session.printing.is_terminal else _COLUMNS
+    if any(node.get("avoids_leadership") for node in nodes):
+        # Scripts rely on the positions of the other columns, but a narrow terminal would omit a last column.
+        position = columns.index("TERM") if session.printing.is_terminal else len(columns)
+        columns = (*columns[:position], _LEADERSHIP, *columns[position:])
     session.printing.table(columns, _status_rows(nodes, columns), _colour_of)
     for node in nodes:
         if "error" in node:

@@ -7,8 +7,10 @@ from collections.abc import Callable
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
+from hraft.metrics import SLOW_SECONDS, Durations, RecentDurations
+
 #: A reactor delay of at least this duration counts as a stall in the metrics.
-STALL_SECONDS = 0.05
+STALL_SECONDS = SLOW_SECONDS
 #: A reactor delay of at least this duration is also logged as a warning.
 STALL_WARNING_SECONDS = 0.5
 #: The wall clock counts as having jumped if its offset from the monotonic clock changes by this much between two checks.
@@ -35,6 +37,7 @@ class ReactorStalls:
         self.stalled_seconds = 0.0
         #: The number of wall clock jumps. They matter because certificate validation and log timestamps use the wall clock.
         self.clock_jumps_count = 0
+        self._recent = RecentDurations()
         self._wall = wall
         #: How far the wall clock was ahead of the reactor's clock at the last check.
         self._ahead_seconds: float | None = None
@@ -50,6 +53,7 @@ class ReactorStalls:
         if previous is None:
             return
         late_seconds = self._ticked_at - previous - self._tick_seconds
+        self._recent.observe(late_seconds, self._ticked_at)
         if late_seconds > self.longest_seconds:
             self.longest_seconds = late_seconds
         if late_seconds >= STALL_SECONDS:
@@ -60,6 +64,10 @@ class ReactorStalls:
                 "the reactor was blocked for {seconds:.2f} s; requests and connections to other nodes were delayed",
                 seconds=late_seconds,
             )
+
+    def recent_delays(self) -> Durations:
+        """Return how late the ticks of the last minute were."""
+        return self._recent.summary(self._clock.seconds())
 
     def _check_wall_clock(self, wall: Callable[[], float]) -> None:
         before, self._ahead_seconds = self._ahead_seconds, wall() - self._clock.seconds()

@@ -12,7 +12,7 @@ As over TCP, requests (`call`) are not lost one by one: they fail when a process
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any
@@ -69,6 +69,8 @@ class Network:
         self._clogged: dict[Link, list[Callable[[], None]]] = {}
         #: The extra delay of each link, which is added to the usual random delay.
         self._delays_seconds: dict[Link, float] = {}
+        #: The distance of each remote node from the main site, as a delay in one direction. `heal` does not change the distances.
+        self.distances_seconds: dict[str, float] = {}
         self._narrow: dict[Link, ThrottledLink] = {}
         self._listening: dict[str, SimulatedTransport] = {}
 
@@ -215,7 +217,10 @@ class Network:
             else:
                 deliver()
 
-        self.clock.callLater(self._random.uniform(*self.faults.delay_seconds) + self._delays_seconds.get(link, 0.0), arrived)
+        seconds = self._random.uniform(*self.faults.delay_seconds) + self._delays_seconds.get(link, 0.0)
+        if self.distances_seconds:
+            seconds += abs(self.distances_seconds.get(sender.node_id, 0.0) - self.distances_seconds.get(to.node_id, 0.0))
+        self.clock.callLater(seconds, arrived)
 
 
 def links_between(some: Iterable[str], others: Iterable[str]) -> list[Link]:
@@ -258,6 +263,10 @@ class SimulatedTransport:
 
     def is_connected(self, peer: str) -> bool:
         return self.connection_to(peer) is not None and not self._network.is_closed(self.node_id, peer)
+
+    def recent_pings_seconds(self, peer: str) -> Sequence[float]:
+        """Return no durations, because simulated nodes send no pings."""
+        return ()
 
     def send(self, envelope: Envelope) -> None:
         self._send(envelope)

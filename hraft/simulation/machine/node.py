@@ -209,6 +209,8 @@ class SimulatedNode:
         self.starts_count = 0
         #: The highest feature level that the node's release supports.
         self.feature_level = SUPPORTED_LEVEL
+        #: Whether the node's next start uses --avoid-leadership.
+        self.avoids_leadership = False
         self._moves_count = 0
         self._random: Random = world.stream(f"node/{node_id}")
 
@@ -388,7 +390,12 @@ class SimulatedNode:
         process = Process(world.clock, self.node_id, self.clock_rate)
         quota_bytes = None if world.quota is None else world.quota.limit_bytes
         identity = PeerIdentity(
-            world.cluster_id, self.node_id, self.http_address, feature_level=self.feature_level, quota_bytes=quota_bytes
+            world.cluster_id,
+            self.node_id,
+            self.http_address,
+            feature_level=self.feature_level,
+            quota_bytes=quota_bytes,
+            avoids_leadership=self.avoids_leadership or None,
         )
         transport = ObservedTransport(self, identity, process)
         writer = DiskThread(world.clock, process, self._disk_latency, self._is_immediate_save)
@@ -420,6 +427,7 @@ class SimulatedNode:
             snapshot_policy=shape.snapshot_policy,
             background_checks=background_checks,
             feature_level=min(self.feature_level, FEATURE_LEVEL),
+            avoids_leadership=self.avoids_leadership,
         )
         service = NodeService(
             environment,

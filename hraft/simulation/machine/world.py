@@ -29,6 +29,9 @@ FORM_SECONDS = 60.0
 #: The reference stores that the checks compare with use the default sizes.
 _LEAF_KEYS_COUNT = 4
 _JOIN_RETRY_SECONDS = 0.5
+#: The distances of the sites from the main site, as shares of the election timeout. The longest round trip is a tenth of that
+#: timeout, as docs/zones.md advises.
+_DISTANCE_SHARES = (0.0, 0.01, 0.05)
 
 
 @implementer(ILogObserver)
@@ -57,6 +60,11 @@ class World(Platform):
         number = len(self.nodes)
         rates = self.shape.clock_rates
         node = SimulatedNode(self, f"node{number}", rates[number % len(rates)])
+        if "sites" in self.shape.kinds:
+            stream = self.stream(f"site/{node.node_id}")
+            node.avoids_leadership = stream.random() < 0.5
+            share = stream.choice(_DISTANCE_SHARES)
+            self.network.distances_seconds[node.node_id] = share * self.shape.election_timeout_seconds
         self.nodes[node.node_id] = node
         return node
 

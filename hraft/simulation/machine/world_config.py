@@ -48,7 +48,8 @@ FAULT_KINDS = (
     "new_addresses",
 )
 #: Adverse conditions that last for the whole run. They affect the messages, the clocks, the processes or the writes.
-STEADY_KINDS = ("loss", "duplicates", "delay", "drift", "late_ticks", "long_jobs", "large_entries")
+#: With "sites", the nodes have unequal distances, and some of them run with --avoid-leadership.
+STEADY_KINDS = ("loss", "duplicates", "delay", "drift", "late_ticks", "long_jobs", "large_entries", "sites")
 ALL_KINDS = (*STEADY_KINDS, *FAULT_KINDS)
 
 MINUTE_SECONDS = 60.0

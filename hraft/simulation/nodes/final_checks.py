@@ -38,6 +38,11 @@ LOAD_TIMEOUTS_COUNT = 20
 LOAD_SECONDS = 5.0
 #: How long the cluster runs without client writes before its history and state are checked. All leases expire within this time.
 QUIET_SECONDS = 15.0
+#: How long a voter with --avoid-leadership may keep leading. Its longest pause is 320 s, on a clock that may run at half speed.
+HAND_OVER_SECONDS = 700.0
+#: For how long a leader without --avoid-leadership must then stay in the same term.
+STAY_SECONDS = 30.0
+_FAST_DISK_SECONDS = (0.0005, 0.002)
 _RETRY_SECONDS = 0.1
 _CHECKED_BYTES = 200_000
 _WRITE_INTERVAL_SECONDS = 0.05
@@ -49,6 +54,8 @@ def check_end(world: CheckedWorld, workload: Workload | None) -> None:
     Call this after the faults have ended and the workload has stopped. If `workload` is None, only check that the members recover
     with equal states and logs, and that their disks have lost nothing and damaged files are detected.
     """
+    # The time limits for catching up assume one site, because a simulated snapshot has hundreds of tiny chunks.
+    distances_seconds, world.network.distances_seconds = world.network.distances_seconds, {}
     world.run_until(lambda: is_settled(world), SETTLE_SECONDS, "all members agree")
     if workload is not None:
         for node in world.members():
@@ -56,6 +63,8 @@ def check_end(world: CheckedWorld, workload: Workload | None) -> None:
         if "long_jobs" in world.shape.kinds:
             _check_catch_up(world, workload)
         world.run(QUIET_SECONDS)
+        world.network.distances_seconds = distances_seconds
+        _check_preferred_leader(world)
         world.run_until(lambda: is_settled(world), SETTLE_SECONDS, "all members agree")
         _check_history(world, workload)
         workload.leases.check_all_ended(world.members()[0].state_machine)
@@ -106,6 +115,23 @@ def _write_once(world: CheckedWorld, workload: Workload, node: SimulatedNode, na
             )
         attempts_count += 1
         world.run(_RETRY_SECONDS)
+
+
+def _check_preferred_leader(world: CheckedWorld) -> None:
+    """If only some voters run with --avoid-leadership, check that one of the others is elected, and keeps leading."""
+    members = world.members()
+    preferred = [node for node in members if not node.avoids_leadership]
+    if not 0 < len(preferred) < len(members):
+        return
+    for node in members:  # A slow disk rightly prevents a hand-over, and can cause an election.
+        node.disk_seconds = _FAST_DISK_SECONDS
+    world.run_until(
+        lambda: world.leader() in preferred and is_settled(world), HAND_OVER_SECONDS, "a voter without --avoid-leadership leads"
+    )
+    leader, term = world.leader(), members[0].state.term
+    world.run(STAY_SECONDS)
+    if (leader, term) != (world.leader(), members[0].state.term):
+        raise Violation("a leader without --avoid-leadership keeps leading", f"term {term} has ended; {world.describe()}")
 
 
 def _check_catch_up(world: CheckedWorld, workload: Workload) -> None:

@@ -261,7 +261,16 @@ def store_document(node: NodeService) -> dict[str, object]:
     use = found.disk
     disk = None if use is None else {**msgspec.structs.asdict(use), "reserve_bytes": found.disk_reserve_bytes}
     alarms = alarm_documents(node, node.alarms.active)
-    return {**status_document(node), **counts, "age_ms": age_ms(node), "disk": disk, "alarms": alarms}
+    return {
+        **status_document(node),
+        **counts,
+        "age_ms": age_ms(node),
+        "disk": disk,
+        "alarms": alarms,
+        "avoids_leadership": node._avoids_leadership,
+        "election_timeout_seconds": round(node._election_timeout_seconds, 6),
+        "round_trip_seconds": node._round_trips_seconds(),
+    }
 
 
 def cluster_document(node: NodeService, age_seconds: float = 0.0) -> ClusterDocument:
@@ -335,14 +344,22 @@ class ClusterApi:
     app = Klein()
 
     def __init__(
-        self, backups: Callable[[], object], logins: Logins | None, claim: Callable[[], ClusterClaim] | None, requires_auth: bool
+        self,
+        backups: Callable[[], object],
+        logins: Logins | None,
+        claim: Callable[[], ClusterClaim] | None,
+        requires_auth: bool,
+        last_minute: Callable[[], object],
     ) -> None:
         """`backups` returns the status of scheduled backups. `logins` is None if authentication is off.
 
         `requires_auth` is true if this node has run with --require-auth. Joining nodes read it from /status.
+
+        `last_minute` returns the durations of recent disk syncs and event loop delays.
         """
         self._requires_auth = requires_auth
         self._claim = claim
+        self._last_minute = last_minute
         self._backups = backups
         self._logins = logins
 
@@ -359,7 +376,8 @@ class ClusterApi:
         NO_PARAMETERS.of(request)
         access = {"auth": self._logins is not None, "users_hash": None if self._logins is None else self._logins.users_hash}
         access["requires_auth"] = self._requires_auth
-        return Call(lambda node: json_response({**store_document(node), "backups": self._backups(), **access}))
+        more = {"backups": self._backups(), "last_minute": self._last_minute(), **access}
+        return Call(lambda node: json_response({**store_document(node), **more}))
 
     @app.route("/v1/discovery", methods=["GET"])
     @Endpoint(

@@ -22,7 +22,7 @@ from hraft import __version__
 from hraft.http.messages import Request, Response, headers_of
 from hraft.http.site import HttpSite
 from hraft.kv.store import KeyValueStore
-from hraft.metrics import DiskCounters, Histogram, Traffic
+from hraft.metrics import DiskCounters, Durations, Histogram, Traffic
 from hraft.net.certificates import Expiry
 from hraft.node import NodeService
 from hraft.node.health import ADVICE
@@ -47,6 +47,8 @@ class Stalls(Protocol):
     stalls_count: int
     stalled_seconds: float
     clock_jumps_count: int
+
+    def recent_delays(self) -> Durations: ...
 
 
 class Certificate(Protocol):
@@ -171,6 +173,10 @@ def _lag_entries(scrape: Scrape, peer: str) -> int | None:
 
 def _queued_bytes(scrape: Scrape, peer: str) -> int:
     return 0 if scrape.sources.peers is None else scrape.sources.peers.queued_bytes(scrape.node.member_id(peer))
+
+
+def _round_trips(scrape: Scrape) -> list[Sample]:
+    return [((peer,), seconds) for peer, seconds in scrape.node._round_trips_seconds().items()]
 
 
 def _roles(scrape: Scrape) -> list[Sample]:
@@ -392,6 +398,7 @@ METRICS: Final = (
         "Number of connections that were opened between this node and the peer, by either side",
         "connections_count",
     ),
+    Row("hraft_peer_round_trip_seconds", "gauge", "Shortest ping to the peer in the last 30 seconds", _round_trips, ("peer",)),
     _peer("hraft_peer_queued_bytes", "gauge", "Bytes waiting to be sent to the peer", _queued_bytes),
     # The store.
     _store("hraft_store_keys", "Number of keys in the store", lambda store: store.count()),

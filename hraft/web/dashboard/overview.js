@@ -116,21 +116,26 @@ export class Overview {
     const before = [...this.rows.keys()].join();
     this.rows = new Map(this.members.map(({ id }) => [id, this.rows.get(id) ?? this.row(id)]));
     if (before !== [...this.rows.keys()].join()) byId('members').replaceChildren(...Array.from(this.rows.values(), (row) => row.element));
-    for (const member of this.members) this.rows.get(member.id).show(member, isDown(member, figures));
+    for (const member of this.members) this.rows.get(member.id).show(member, figures);
   }
 
   row(id) {
-    const [name, role, status, lag, page] = [make('th', { scope: 'row' }), ...['Role', 'Status', 'Lag', 'Dashboard'].map(cell)];
-    const element = make('tr', {}, name, role, status, lag, page);
+    const [name, role, status, lag, roundTrip, page] = [make('th', { scope: 'row' }), ...['Role', 'Status', 'Lag', 'Round trip', 'Dashboard'].map(cell)];
+    const element = make('tr', {}, name, role, status, lag, roundTrip, page);
     let shown = '';
-    const show = (member, down) => {
-      const fixed = `${member.leader} ${member.voter} ${member.replica} ${member.self} ${member.http_address}`;
+    const show = (member, figures) => {
+      const down = isDown(member, figures);
+      // Behind a load balancer, the figures can come from a node of an earlier release, which lacks these two fields.
+      const avoidsLeadership = figures.avoiding_leadership?.includes(id);
+      const seconds = figures.node.round_trip_seconds?.[id];
+      const fixed = `${avoidsLeadership} ${member.leader} ${member.voter} ${member.replica} ${member.self} ${member.http_address}`;
       if (fixed !== shown) {
         shown = fixed;
         name.replaceChildren(id, ...(member.self ? [' ', make('span', { className: 'tag', textContent: 'this node' })] : []));
-        role.replaceChildren(roleOf(member));
+        role.replaceChildren(roleOf(member), ...(avoidsLeadership ? [' ', make('span', { className: 'tag', textContent: 'avoids leadership' })] : []));
         page.replaceChildren((member.http_address && linkTo(member.http_address)) || member.http_address || 'unknown');
       }
+      say(roundTrip, typeof seconds === 'number' ? `${(seconds * 1000).toFixed(1)} ms` : '–');
       say(status, statusOf(member, down));
       status.classList.toggle('trouble', down);
       say(lag, member.lag === null ? 'unknown' : member.lag ? countOf(member.lag, 'entry', 'entries') : 'none');

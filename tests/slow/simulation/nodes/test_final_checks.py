@@ -13,9 +13,10 @@ from hraft.kv.results import Written
 from hraft.kv.store import KeyValueStore
 from hraft.raft.codec import new_entry
 from hraft.raft.types import Configuration, EntryKind
+from hraft.simulation.__main__ import run
 from hraft.simulation.checks.checked_world import CheckedWorld
 from hraft.simulation.machine.trace import Violation
-from hraft.simulation.machine.world_config import draw_shape
+from hraft.simulation.machine.world_config import Selection, draw_shape
 from hraft.simulation.nodes.final_checks import _check_history
 from hraft.simulation.nodes.workload import Workload
 
@@ -60,3 +61,17 @@ class HistoryTests(TestCase):
         self.workload.watcher.changes.append(Change(change.revision, (wrong,)))
         with self.assertRaisesRegex(Violation, "a watch delivers the committed changes"):
             _check_history(self.world, self.workload)
+
+
+def test_an_avoider_that_keeps_leading_is_detected(monkeypatch):
+    def avoiders(seed):
+        world = CheckedWorld(selection(seed).shape())
+        return [world.add_node().avoids_leadership for _ in range(2)]
+
+    def selection(seed):
+        return Selection(seed, seconds=1.0, nodes_count=2, kinds=("sites",))
+
+    chosen = selection(next(seed for seed in range(100) if avoiders(seed) == [True, False]))
+    assert "" == run(chosen).detail
+    monkeypatch.setattr("hraft.raft.avoidance.tick_leader", lambda *arguments: None)
+    assert "a voter without --avoid-leadership leads" in run(chosen).detail
