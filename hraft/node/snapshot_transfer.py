@@ -10,7 +10,13 @@ from twisted.python.failure import Failure
 from hraft.errors import LogCorrupted, StorageFull, format_error
 from hraft.node.environment import Environment
 from hraft.node.events import EventLog
-from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES, ChunkEnvelope, SnapshotChunk, SnapshotChunkResponse
+from hraft.peers.interface import (
+    SNAPSHOT_CHUNK_BYTES,
+    SNAPSHOT_LARGE_CHUNK_BYTES,
+    ChunkEnvelope,
+    SnapshotChunk,
+    SnapshotChunkResponse,
+)
 from hraft.raft.node import RaftNode
 from hraft.raft.types import Envelope, InstallSnapshot, Role, Snapshot
 from hraft.storage.snapshots import ReceivedSnapshot, SnapshotFile
@@ -20,6 +26,10 @@ from hraft.storage.snapshots import ReceivedSnapshot, SnapshotFile
 SNAPSHOT_RESEND_SECONDS = 0.5
 #: A transfer is aborted after this long without progress.
 SNAPSHOT_TRANSFER_TIMEOUT_SECONDS = 30.0
+#: Chunks grow only as long as one chunk occupies the link for less than this time, because heartbeats may queue behind it.
+SNAPSHOT_CHUNK_SECONDS = 0.2
+#: How often a follower logs how much of a snapshot it has received.
+SNAPSHOT_LOG_INTERVAL_SECONDS = 10.0
 
 
 class _OutgoingTransfer:
@@ -67,6 +77,7 @@ class SnapshotSender:
         self._wake = wake
         self._events = events
         self._chunk_bytes = min(environment.snapshot_policy.chunk_bytes, SNAPSHOT_CHUNK_BYTES)
+        self._chunk_seconds = min(SNAPSHOT_CHUNK_SECONDS, environment.timing.election_timeout_seconds / 2)
         self._sendings: dict[str, _OutgoingTransfer] = {}
 
     def __len__(self) -> int:
@@ -100,9 +111,10 @@ class SnapshotSender:
             return
         if response.next_offset == chunk.offset or not 0 <= response.next_offset <= chunk.total_bytes:
             return
+        size_bytes = self._next_chunk_bytes(sending, len(chunk.data), response.chunk_bytes)
         if response.next_offset > chunk.offset:
             sending.progressed_at = self._clock.seconds()
-        self._read(sending, response.next_offset)
+        self._read(sending, response.next_offset, size_bytes)
 
     def tick(self) -> None:
         """Resend unacknowledged chunks, and end transfers that have finished or make no progress."""
@@ -149,13 +161,31 @@ class SnapshotSender:
             self._run_in_background(reader.close)
             return
         sending.reader = reader
-        self._read(sending, 0)
+        self._read(sending, 0, self._chunk_bytes)
 
-    def _read(self, sending: _OutgoingTransfer, offset: int) -> None:
+    def _next_chunk_bytes(self, sending: _OutgoingTransfer, size_bytes: int, accepted_bytes: int | None) -> int:
+        """Return the size of the next chunk, after the follower has acknowledged a chunk of `size_bytes`.
+
+        Each chunk costs one round trip, so a distant follower needs large chunks. If the bandwidth is the limit, as on a narrow
+        link or within one site, larger chunks would gain nothing, and would delay heartbeats.
+        """
+        if accepted_bytes is None or self._chunk_bytes < SNAPSHOT_CHUNK_BYTES:
+            return self._chunk_bytes
+        round_trip_seconds = min(self._transport.recent_pings_seconds(sending.peer), default=0.0)
+        busy_seconds = self._clock.seconds() - sending.progressed_at - round_trip_seconds
+        # Once a chunk occupies the link for four round trips, the link is idle for only a fifth of the time.
+        limit_seconds = min(self._chunk_seconds, 4 * round_trip_seconds)
+        if 2 * busy_seconds < limit_seconds:
+            size_bytes *= 2
+        elif busy_seconds > limit_seconds:
+            size_bytes //= 2
+        return max(SNAPSHOT_CHUNK_BYTES, min(size_bytes, accepted_bytes, SNAPSHOT_LARGE_CHUNK_BYTES))
+
+    def _read(self, sending: _OutgoingTransfer, offset: int, size_bytes: int) -> None:
         reader = sending.reader
         assert reader is not None
         sending.is_reading = True
-        reading = self._run_in_background(reader.read, offset, min(self._chunk_bytes, reader.size_bytes - offset))
+        reading = self._run_in_background(reader.read, offset, min(size_bytes, reader.size_bytes - offset))
         reading.addCallback(self._have_read, sending, offset)
         reading.addErrback(self._unreadable, sending)
 
@@ -202,6 +232,7 @@ class _IncomingTransfer:
         self.is_busy = True
         self.is_over = False
         self.heard_at = now
+        self.log_due_at = now
 
     def is_of(self, sender: str, chunk: SnapshotChunk) -> bool:
         """Return whether a chunk belongs to this transfer.
@@ -306,6 +337,9 @@ class SnapshotReceiver:
         receiving.is_busy = True
         next_offset = receiving.next_offset + len(data)
         is_last = next_offset == receiving.total_bytes
+        if not is_last and self._clock.seconds() >= receiving.log_due_at:
+            receiving.log_due_at = self._clock.seconds() + SNAPSHOT_LOG_INTERVAL_SECONDS
+            self._events.receiving_snapshot(receiving.sender, next_offset, receiving.total_bytes)
         writing = self._run_in_background(_write, receiving.writer, data, is_last)
         writing.addCallback(self._appended, receiving, next_offset)
         writing.addErrback(self._failed, receiving)
@@ -349,7 +383,7 @@ class SnapshotReceiver:
         self._answer(receiving.sender, receiving.term, receiving.snapshot, 0, refused=str(failure.value))
 
     def _answer(self, to: str, term: int, snapshot: Snapshot, next_offset: int, refused: str = "") -> None:
-        response = SnapshotChunkResponse(term, snapshot.index, next_offset, refused)
+        response = SnapshotChunkResponse(term, snapshot.index, next_offset, refused, SNAPSHOT_LARGE_CHUNK_BYTES)
         self._transport.send_chunk(ChunkEnvelope(self._node_id, to, response))
 
     def _end(self, receiving: _IncomingTransfer) -> None:
@@ -377,6 +411,6 @@ def _is_plausible(chunk: SnapshotChunk) -> bool:
         and chunk.total_bytes > 0
         and chunk.offset >= 0
         and chunk.offset + size_bytes <= chunk.total_bytes
-        and size_bytes <= SNAPSHOT_CHUNK_BYTES
+        and size_bytes <= SNAPSHOT_LARGE_CHUNK_BYTES
         and (size_bytes > 0 or chunk.offset == chunk.total_bytes)
     )

@@ -7,11 +7,12 @@ from typing import Any
 
 import pytest
 from twisted.internet.task import Clock
+from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.node.events import EventLog
 from hraft.node.snapshot_transfer import SNAPSHOT_TRANSFER_TIMEOUT_SECONDS, SnapshotReceiver
-from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES, ChunkEnvelope, SnapshotChunk, SnapshotChunkResponse
+from hraft.peers.interface import SNAPSHOT_LARGE_CHUNK_BYTES, ChunkEnvelope, SnapshotChunk, SnapshotChunkResponse
 from hraft.raft.types import Configuration, Envelope, InstallSnapshot, Snapshot
 from tests.support.node_clusters import environment_for
 from tests.support.simulated_thread import SimulatedThread
@@ -140,7 +141,7 @@ class ReceivingTests(SynchronousTestCase):
             chunk(0, b""),
             chunk(0, b"0", index=0),
             SnapshotChunk(3, snapshot_at(5), 0, 0, b""),
-            SnapshotChunk(3, snapshot_at(5), 0, 1 << 30, b"x" * (SNAPSHOT_CHUNK_BYTES + 1)),
+            SnapshotChunk(3, snapshot_at(5), 0, 1 << 30, b"x" * (SNAPSHOT_LARGE_CHUNK_BYTES + 1)),
         ]
         self.assertEqual(([], []), (self.take(*odd), self.writers))
 
@@ -189,3 +190,10 @@ class ReceivingTests(SynchronousTestCase):
         self.receiving.stop()
         self.clock.pump([0.0, 0.0])
         self.assertEqual(([], True), (self.sent, self.writers[0].is_aborted))
+
+    def test_the_progress_is_logged_every_ten_seconds(self):
+        with capturedLogs() as events:
+            for offset in range(4):
+                self.take(chunk(offset, b"x"))
+                self.clock.advance(6)
+        self.assertEqual(2, sum("receiving a snapshot from" in formatEvent(event) for event in events))
