@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 from twisted.internet.defer import succeed
 from twisted.internet.task import deferLater
 
@@ -41,6 +43,57 @@ class MemberTests(ClientTestCase):
         self.cluster.kill(1)
         self.cluster.leader = 2
         self.assertEqual("2", self.done(self.client.get("a"), 1.0).text)
+
+    def restart_endpoint(self):
+        self.done(self.client.put("a", "1"))
+        self.fail_over()
+        self.done(self.client.get("a"), 1.0)
+        self.cluster.down.clear()
+
+    def node_after_a_minute(self, ready_status=200):
+        """Read every ten seconds, and return the node that has served the last read."""
+
+        def readiness(received):
+            if received.path == "/readyz":
+                return succeed(Response(ready_status, b"", {"X-Hraft-Cluster": self.cluster.clusters[received.node]}))
+
+        self.cluster.received.clear()
+        self.cluster.faults.clear()
+        self.cluster.faults.extend([readiness] * 100)
+        for _ in range(8):
+            self.cluster.advance(10.0)
+            self.done(self.client.get("a"))
+        return [received.node for received in self.cluster.received if received.path == "/v1/kv/a"][-1]
+
+    def test_the_client_returns_to_its_endpoint_and_then_stops_checking(self):
+        self.restart_endpoint()
+        for checks_count in (1, 0):
+            self.assertEqual(self.nodes[0], self.node_after_a_minute())
+            self.assertEqual(checks_count, sum(received.path == "/readyz" for received in self.cluster.received))
+
+    def test_a_client_without_threads_returns_too(self):
+        self.restart_endpoint()
+        self.client._scope.driver.start = Mock(side_effect=NoThread)
+        self.assertEqual(self.nodes[0], self.node_after_a_minute())
+
+    def test_the_client_does_not_return_to_a_node_that_is_not_ready(self):
+        self.restart_endpoint()
+        self.assertNotEqual(self.nodes[0], self.node_after_a_minute(503))
+
+    def test_the_client_does_not_return_to_another_cluster(self):
+        self.restart_endpoint()
+        self.cluster.clusters[self.nodes[0]] = OTHER
+        self.assertNotEqual(self.nodes[0], self.node_after_a_minute())
+
+    def test_an_open_watch_stays_when_the_client_returns(self):
+        self.restart_endpoint()
+        self.begin(anext(aiter(self.client.watch("a"))))
+        self.cluster.advance(1.0)
+        [stream] = self.cluster.streams
+        for seconds in range(90):
+            self.cluster.clock.callLater(seconds, stream.send, {"type": "progress", "revision": stream.since})
+        self.assertEqual(self.nodes[0], self.node_after_a_minute())
+        self.assertEqual([stream], self.cluster.streams)
 
     def test_a_renewal_reaches_a_member_that_only_accepts_urgent_connections(self):
         """The members are overloaded. A client that renews no lease has to wait."""
