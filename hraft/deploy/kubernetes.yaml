@@ -77,6 +77,13 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: *labels
+      # Prefer a different zone for each pod. With ScheduleAnyway, the pods also start if there are too few zones, or none.
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: *labels
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001

@@ -56,6 +56,15 @@ def test_the_memory_fits_the_quota(quota_mib):
     assert max(quota_mib, 35) * MIB == MemoryShares(memory_mib * MIB).quota_bytes
 
 
+def test_pods_need_different_hosts_but_only_prefer_different_zones():
+    pod = objects()[-1]["spec"]["template"]
+    [hosts] = pod["spec"]["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    [zones] = pod["spec"]["topologySpreadConstraints"]
+    assert "kubernetes.io/hostname" == hosts["topologyKey"]
+    assert ("topology.kubernetes.io/zone", "ScheduleAnyway") == (zones["topologyKey"], zones["whenUnsatisfiable"])
+    assert pod["metadata"]["labels"] == zones["labelSelector"]["matchLabels"]
+
+
 def test_more_nodes_have_the_same_pods():
     """Otherwise, scaling would restart all nodes, and new ones could start another cluster."""
     expected = objects()
