@@ -340,3 +340,13 @@ def test_broken_json_replaces_a_json_object_only_after_a_confirmation(cluster, b
         tab.page.click("#value-save")
     tab.wait_for("#key-list", "db3")
     assert ([], 2) == (answers, node.ask("GET", "/v1/kv/db").json()["version"])
+
+
+def test_the_members_have_round_trips_and_show_who_avoids_leadership(cluster: ProcessCluster, browser: Any) -> None:
+    near = cluster.start(1)[0]
+    cluster.node("--id", "far", "--avoid-leadership", join=[near]).start().wait_until_started()
+    tab = DashboardTab(browser, near.http_address)
+    tab.wait_for("#members", "avoids leadership")
+    tab.wait_for("#members", " ms")
+    for row in tab.page.locator("#members tr").all_inner_texts():
+        assert row.startswith("far") == ("avoids leadership" in row) == (" ms" in row)

@@ -277,12 +277,14 @@ def test_an_unrelated_cluster_at_the_address_of_a_member(cluster):
     wiped.kill()
     wiped.directory.rename(f"{wiped.directory}.lost")
     wiped.join, wiped.options = [], ()
-    wiped.start().wait_until_started()
+    wiped.start().wait_for_log("so this node serves no clients")
     cluster.leader(among=others)
     wait_until(lambda: claim(others[0])["other_addresses"], "the members see the other cluster")
     out = doctor(cluster, others[0])
     assert f": serves; nodes {names(*others)};" in line_of(label_of(others[0], out), out)
-    assert f": serves; nodes {wiped.node_id};" in line_of(label_of(wiped, out), out)
+    # The node waits if the first dial has arrived before its first election, and otherwise it pauses.
+    assert re.search(f": (waits to start|is paused); nodes {wiped.node_id};", line_of(label_of(wiped, out), out))
+    assert "#a-first-node-without-its-data" in out
     assert "correct --join or the endpoints" in out
 
     steps = steps_to_keep(label_of(others[0], out), out)
