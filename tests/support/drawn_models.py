@@ -466,7 +466,8 @@ def judge(kind, is_pydantic):
                     continue
                 # The message lists only the first five keys of the error.
                 is_blamed = other is None and "unheard" in f"{message} {getattr(_mirrored(model, more)[0], 'keys', ())}"
-                if is_blamed and not set(place[:-1]) <= set(re.split(r"[.\n]", of_library(more))):
+                refusal = of_library(more)
+                if is_blamed and isinstance(refusal, str) and not set(place[:-1]) <= set(re.split(r"[.\n]", refusal)):
                     continue  # The library refuses it under another name of its table, so only an error can name it.
                 if other is None and isinstance(of_library(more), str) and place[0] == "outer" and "old_" in "".join(place[:-1]):
                     continue  # A known limit: below an alias path and an old name, the mirror refuses it like the library.
