@@ -47,6 +47,7 @@ WITHOUT_ROW = {
     "LEASE_TTL_SECONDS": "a number that is compared",
     "QUIET_REVISIONS_COUNT": "a number that is compared",
     "READY_LAG_ENTRIES_COUNT": "a number that is compared",
+    "ELECTION_ROUND_TRIPS_COUNT": "a number that is compared",
     "DISK_RESERVE_BYTES": "a number that is compared",
     "HTTP_CONNECTIONS_LEAST_COUNT": "a smaller value of HTTP_CONNECTIONS_COUNT",
     "RESERVED_FILES_COUNT": "a sum of other limits",
