@@ -8,10 +8,12 @@ from tests.release.fuzz import (
     disk_targets,
     flag_targets,
     history_targets,
+    leader_targets,
     peer_targets,
     raft_targets,
     store_targets,
     text_targets,
+    transfer_targets,
     web_targets,
 )
 from tests.release.fuzz.target import Target
@@ -21,7 +23,7 @@ TARGETS: dict[str, Target] = {
     for module in (
         *(disk_targets, store_targets, peer_targets, raft_targets),
         *(web_targets, text_targets, client_targets, access_targets),
-        *(history_targets, flag_targets),
+        *(history_targets, flag_targets, leader_targets, transfer_targets),
     )
     for target in module.TARGETS
 }

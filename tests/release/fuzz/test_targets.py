@@ -128,6 +128,9 @@ PLANTED: dict[str, tuple[str, Any]] = {
     "journal-snapshot": ("hraft.kv.journals.PrefixJournals.add", lambda *arguments: None),
     "flag-file": ("hraft.cli.store.key_files.flag_files.quoted", _raising),
     "flag-value": ("hraft.contrib.flag_values.ParseError", KeyError),
+    "forwarded-reads": ("hraft.raft.leader.confirm_by_request", lambda state, *request: state.commit_index),
+    "identities": ("hraft.raft.avoidance._ready_preferred", lambda state, leadership: list(leadership.progress)),
+    "chunk-responses": ("hraft.node.snapshot_transfer.SNAPSHOT_LARGE_CHUNK_BYTES", 2**63),
 }
 
 

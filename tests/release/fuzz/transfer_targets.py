@@ -1,0 +1,70 @@
+"""The target for a leader that sends a snapshot: the responses with which a follower chooses the next chunk."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+from twisted.internet.defer import maybeDeferred
+from twisted.internet.task import Clock
+
+from hraft.errors import BadMessage
+from hraft.node.snapshot_transfer import SnapshotSender
+from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_LARGE_CHUNK_BYTES, SnapshotChunkResponse
+from hraft.peers.wire import decode_message, encode_message
+from hraft.raft.types import Configuration, Snapshot
+from tests.release.fuzz.peer_targets import boxes_in
+from tests.release.fuzz.target import Target, expect, same
+from tests.support.node_clusters import environment_for
+
+_SNAPSHOT = Snapshot(9, 1, Configuration())
+_TOTAL_BYTES = 8 * SNAPSHOT_LARGE_CHUNK_BYTES
+
+
+def _responses(data: bytes) -> None:
+    """The link has a long round trip and unlimited bandwidth, so the leader always wants to enlarge the chunks."""
+    sent = []
+    file = SimpleNamespace(snapshot=_SNAPSHOT, size_bytes=_TOTAL_BYTES, read=lambda offset, size_bytes: range(size_bytes))
+    environment = environment_for(
+        clock=Clock(),
+        storage=SimpleNamespace(open_snapshot=lambda: file),
+        transport=SimpleNamespace(send_chunk=sent.append, recent_pings_seconds=lambda peer: [0.1]),
+        run_in_transfers=maybeDeferred,
+    )
+    sender = SnapshotSender(environment, Mock(), Mock(), Mock())
+    sender.start("n2", _SNAPSHOT.term)
+    for box in boxes_in(data)[0]:
+        try:
+            response = decode_message(box)
+        except BadMessage:
+            continue
+        if isinstance(response, SnapshotChunkResponse):
+            sent.clear()
+            sender.receive("n2", response)
+            for envelope in sent:
+                _check_chunk(envelope.message, response)
+
+
+def _check_chunk(chunk, response):
+    size_bytes = len(chunk.data)
+    same(response.next_offset, chunk.offset, "the offset of the next chunk")
+    expect(chunk.offset + size_bytes <= _TOTAL_BYTES, "a chunk ends after the end of the file")
+    expect(size_bytes > 0 or chunk.offset == _TOTAL_BYTES, "an empty chunk stalls the transfer")
+    expect(size_bytes <= SNAPSHOT_LARGE_CHUNK_BYTES, f"the follower made the leader read {size_bytes} bytes at once")
+    # Every release accepts chunks of SNAPSHOT_CHUNK_BYTES.
+    expect(size_bytes <= max(SNAPSHOT_CHUNK_BYTES, response.chunk_bytes or 0), f"the follower would drop {size_bytes} bytes")
+
+
+def _samples() -> list[bytes]:
+    """Return the responses of a whole transfer, for each of several limits of the follower."""
+    offsets = [*range(1, _TOTAL_BYTES, SNAPSHOT_LARGE_CHUNK_BYTES), _TOTAL_BYTES - 1, _TOTAL_BYTES]
+    return [
+        b"".join(
+            encode_message(SnapshotChunkResponse(_SNAPSHOT.term, _SNAPSHOT.index, offset, chunk_bytes=limit_bytes))
+            for offset in offsets
+        )
+        for limit_bytes in (None, 0, SNAPSHOT_CHUNK_BYTES + 1, SNAPSHOT_LARGE_CHUNK_BYTES, 2**63 - 1)
+    ]
+
+
+TARGETS = (Target("chunk-responses", "a follower's responses to the chunks of a snapshot", _responses, _samples),)
