@@ -297,6 +297,8 @@ def _print(session: Session, report: _Report) -> None:
         if "error" in node:
             print_error(shown(f"hraft: {node['id']} {_UNREACHED[node['online']]}: {node['error']}".encode()))
     if session.printing.is_terminal and len(clusters) == 1:
+        for line in _version_lines(nodes):
+            session.printing.line(line)
         session.printing.line(_summary(nodes, is_paused))
     has_leader = any(node.get("leader") for node in nodes)
     has_alarm = bool(_alarms_of(nodes, "split_brain", "foreign_member"))
@@ -313,6 +315,17 @@ def _print(session: Session, report: _Report) -> None:
         print_error(f"hraft: new features are available once these members run the new version: {names}")
     for line in _alarm_lines(nodes, has_leader):
         print_error(line)
+
+
+def _version_lines(nodes: list[dict[str, Any]]) -> list[str]:
+    """Return a line with the members of each version if the versions differ, because a narrow terminal omits that column."""
+    names_by_version: dict[str, list[str]] = {}
+    for node in nodes:
+        if "error" not in node:
+            names_by_version.setdefault(node["version"], []).append(node["id"])
+    if len(names_by_version) < 2:
+        return []
+    return [shown(f"version {version}: {', '.join(names)}".encode()) for version, names in names_by_version.items()]
 
 
 def _summary(nodes: list[dict[str, Any]], is_paused: bool) -> str:
