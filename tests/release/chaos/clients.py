@@ -41,6 +41,8 @@ class Operation:
     returned_at_ns: float = float("inf")
     #: ok, not done or unknown. An unknown write may have taken effect, or may still do so.
     outcome: str = "unknown"
+    #: The node to which a client has sent the request.
+    node_name: str = ""
 
 
 @dataclass
@@ -92,6 +94,16 @@ class Record:
             self.outcomes[outcome] += 1
             if outcome == "ok" and not operation.is_read:
                 self._written()
+
+    def served_since(self, since_ns: int) -> Counter[tuple[str, str]]:
+        """Count the successful operations that began after this time, by node and by kind: "reads" or "writes"."""
+        with self.lock:
+            return Counter(
+                (operation.node_name, "reads" if operation.is_read else "writes")
+                for epoch in self.epochs
+                for operation in epoch.operations
+                if operation.outcome == "ok" and operation.invoked_at_ns > since_ns
+            )
 
     def _written(self) -> None:
         now = time.monotonic()
@@ -147,6 +159,7 @@ class Client(threading.Thread):
         if value is not None and self._leader is not None and self._chance.random() < 0.7:
             node = self._leader
         operation = self._record.invoke(self.name, key, value, epoch)
+        operation.node_name = node.name
         outcome, answer = self._ask(node, method, path, body)
         self._record.close(operation, outcome, answer)
         if outcome == "ok" and kept is not None and value is not None:

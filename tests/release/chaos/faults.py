@@ -6,6 +6,7 @@ from collections.abc import Callable, Generator
 from typing import TypeAlias
 
 from tests.release.chaos.links import Conditions
+from tests.release.chaos.mixed_versions import lead_with_each_version
 from tests.release.chaos.nodes import CURRENT_SOURCE, Node
 from tests.release.chaos.stage import Stage
 
@@ -176,7 +177,10 @@ def upgrade(stage: Stage) -> Fault:
                     yield 0.1
                 if node.is_running():
                     stage.inject(kind, f"{node.name} runs {status['version']}")
-            yield stage.chance.uniform(3.0, 6.0)
+            if stage.has_only_upgrades:
+                yield from lead_with_each_version(stage)
+            else:
+                yield stage.chance.uniform(3.0, 6.0)
 
 
 FAULTS: dict[str, Callable[[Stage], Fault]] = {

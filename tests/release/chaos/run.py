@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.release.chaos import ending
-from tests.release.chaos.clients import CLIENTS_COUNT, EPOCH_SECONDS, Client, Record
+from tests.release.chaos.clients import CLIENTS_COUNT, EPOCH_SECONDS, Client
 from tests.release.chaos.faults import FAULTS, Fault
 from tests.release.chaos.links import Network
 from tests.release.chaos.stage import Stage
@@ -18,7 +18,7 @@ START_SECONDS = 60.0
 #: Maximum number of simultaneous faults, and the time between them.
 FAULTS_AT_ONCE_COUNT = 2
 CALM_SECONDS = (0.5, 3.0)
-#: Maximum extension of a run in which some kinds of faults have not occurred yet.
+#: Maximum extension of a run in which some kinds of faults have not occurred yet. Upgrades get this time for each node.
 EXTRA_SECONDS = 60.0
 _LOOK_SECONDS = 0.05
 
@@ -72,8 +72,9 @@ class Run:
         self._kinds = [kind for kind in faults if kind != "upgrade"]
         self._has_upgrades = "upgrade" in faults
         self._nodes_count = nodes_count
-        self.record = Record()
         self.stage = Stage(network, folder, random.Random(f"faults of {seed}"), "clock" in faults, say)
+        self.stage.has_only_upgrades = not self._kinds
+        self.record = self.stage.record
         self._clients: list[Client] = []
         self._deck: list[str] = []
         self._active: dict[str, tuple[Fault, float]] = {}
@@ -121,9 +122,12 @@ class Run:
     def _goes_on(self, seconds: float) -> bool:
         """Give a slow machine enough time for one fault of each kind."""
         is_missing = any(kind not in self.stage.injected for kind in self._kinds)
-        if self._has_upgrades and self.stage.injected["downgrade"] < self._nodes_count:
-            is_missing = True
+        if self._lacks_downgrades():
+            return seconds < self._seconds + EXTRA_SECONDS * self._nodes_count
         return seconds < self._seconds or (is_missing and seconds < self._seconds + EXTRA_SECONDS)
+
+    def _lacks_downgrades(self) -> bool:
+        return self._has_upgrades and self.stage.injected["downgrade"] < self._nodes_count
 
     def _begin_one(self) -> None:
         """Return faults in random order, each kind once before any is repeated, so that short runs contain all kinds."""
@@ -156,6 +160,8 @@ class Run:
         stage.say("healed; judging")
         begun = time.monotonic()
         violations = list(stage.violations)
+        if self._lacks_downgrades():
+            violations.append("the run ended before each node was upgraded and downgraded")
         if not ending.accepts_write(nodes, ending.SETTLE_SECONDS):
             seconds = f"{ending.SETTLE_SECONDS:g} s"
             violations.append(f"no write is acknowledged {seconds} after the last fault: {ending.describe(nodes)}")

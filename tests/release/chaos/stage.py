@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.release.chaos.clients import Record
 from tests.release.chaos.links import Conditions, Network
 from tests.release.chaos.nodes import CURRENT_SOURCE, Node
 
@@ -25,6 +26,9 @@ class Stage:
         self.has_clocks = has_clocks
         #: The folder with the hraft that each new node runs at first.
         self.first_source = CURRENT_SOURCE
+        #: Whether upgrades are the only fault, so that all nodes must serve clients between the restarts.
+        self.has_only_upgrades = False
+        self.record = Record()
         self.nodes: tuple[Node, ...] = ()
         self.violations: list[str] = []
         self.injected: Counter[str] = Counter()

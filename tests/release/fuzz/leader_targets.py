@@ -46,10 +46,13 @@ def _forwarded_reads(data: bytes) -> None:
     """Only a voter that forms a majority with the leader, is in its term and has lost no entries gets an answer at once."""
     of_three = _leader(_THREE_AND_REPLICA)
     of_five = _leader(voters("n1", "n2", "n3", "n4", "n5"))
+    # This leader has not committed an entry of its term yet.
+    just_elected = IsolatedRaftNode(log_of(1, 1, 2))
+    just_elected.lead()
     for request in _decoded(_READ_CODEC, data):
         if request.term is None or request.last_log_index is None:
             continue
-        for leader, sender in product((of_three, of_five), ("n1", "n2", "n4", "stranger")):
+        for leader, sender in product((of_three, of_five, just_elected), ("n1", "n2", "n4", "stranger")):
             is_majority = leader is of_three and sender == "n2"
             is_current = request.term == leader.term and request.last_log_index >= leader.node.last_index
             expected = leader.node.last_index if is_majority and is_current else None

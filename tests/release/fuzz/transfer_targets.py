@@ -33,16 +33,21 @@ def _responses(data: bytes) -> None:
     )
     sender = SnapshotSender(environment, Mock(), Mock(), Mock())
     sender.start("n2", _SNAPSHOT.term)
+    is_refused = False
     for box in boxes_in(data)[0]:
         try:
             response = decode_message(box)
         except BadMessage:
             continue
         if isinstance(response, SnapshotChunkResponse):
-            sent.clear()
+            sent_count = len(sent)
+            is_own = (response.term, response.index) == (_SNAPSHOT.term, _SNAPSHOT.index)
+            is_refused = is_refused or (is_own and bool(response.refused))
+            has_moved = response.next_offset != sent[-1].message.offset and response.next_offset <= _TOTAL_BYTES
             sender.receive("n2", response)
-            for envelope in sent:
-                _check_chunk(envelope.message, response)
+            same(int(is_own and has_moved and not is_refused), len(sent) - sent_count, "the number of new chunks")
+            if len(sent) > sent_count:
+                _check_chunk(sent[-1].message, response)
 
 
 def _check_chunk(chunk, response):
