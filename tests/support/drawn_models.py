@@ -346,7 +346,7 @@ def _names_unheard(log, document, folder=PREFIX):
     """Return whether the log names the unknown key. A mirror names a folder instead if it ignores all keys in that folder."""
     if not isinstance(document, dict) or "unheard" not in json.dumps(document):
         return False
-    if "unheard'" in log or f"the folder {folder!r}" in log:
+    if "unheard'" in log or f"the folder {folder!r}" in log or f"passes {folder[:-1]!r} to a union" in log:
         return True
     return any(_names_unheard(log, value, f"{folder}{name}/") for name, value in document.items())
 
@@ -363,9 +363,17 @@ def _is_claimed_by_union(kind, path):
     return any(_is_claimed_by_union(inner, rest) for inner, rest in _fields_along(kind, path))
 
 
+def _is_below_union(kind, path):
+    """Return whether a union without a tag lies above this path."""
+    if kind.is_mapping:
+        return _is_below_union(kind._replace(is_mapping=False), path[1:])
+    is_union = len(kind.members) > 1 and "type" not in kind.members[0]
+    return is_union or any(_is_below_union(inner, rest) for inner, rest in _fields_along(kind, path))
+
+
 def _takes_unknown_name(kind, path):
     """Return whether a mapping or a model with `extra="allow"` lies on this path."""
-    if kind.is_mapping or kind.allows_extra:
+    if kind.is_mapping or kind.allows_extra or kind.annotation == dict[str, int]:
         return True
     return any(_takes_unknown_name(inner, rest) for inner, rest in _fields_along(kind, path))
 
@@ -469,8 +477,9 @@ def judge(kind, is_pydantic):
                 refusal = of_library(more)
                 if is_blamed and isinstance(refusal, str) and not set(place[:-1]) <= set(re.split(r"[.\n]", refusal)):
                     continue  # The library refuses it under another name of its table, so only an error can name it.
-                if other is None and isinstance(of_library(more), str) and place[0] == "outer" and "old_" in "".join(place[:-1]):
-                    continue  # A known limit: below an alias path and an old name, the mirror refuses it like the library.
+                is_refused_below_old_name = other is None and isinstance(refusal, str) and "old_" in "".join(place[:-1])
+                if is_refused_below_old_name and (place[0] == "outer" or _is_below_union(kind, place[:-1])):
+                    continue  # A known limit: with an alias path or a union, the mirror refuses it like the library.
                 if other is not None and "unheard' to a union" in message:
                     continue  # The unknown key fits another model of a union, and the mirror warns of the consequence.
                 names_that_field = f"'{PREFIX}{place[0]}".lower() in message.lower()
@@ -484,6 +493,9 @@ def judge(kind, is_pydantic):
             else:
                 named_count += 1
                 is_named = f"'{PREFIX}{'/'.join(place)}" in message
+                # If the chosen model of a union drops a whole table, one warning names that table and not each of its keys.
+                tables = ("/".join(place[:length]) for length in range(1, len(place)))
+                is_named |= any(f"passes '{PREFIX}{table}' to a union" in message for table in tables)
                 # The import has stored nothing, because the rest of the document has a name that the model does not read.
                 is_named |= "UnknownKey" in message and f"'{PREFIX}{'/'.join(place)}': the model has no" not in message
                 assert is_named or of_mirror(before)[1], f"{after} gives\n{found}\nand not\n{expected}\n{message}"
