@@ -1,33 +1,20 @@
 """The size of snapshot chunks follows the link."""
 
-from types import SimpleNamespace
-from unittest.mock import Mock
-
 import pytest
-from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
 
 from hraft.node.interface import SnapshotPolicy
-from hraft.node.snapshot_transfer import SnapshotSender
 from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_LARGE_CHUNK_BYTES, SnapshotChunkResponse
 from hraft.raft.types import Configuration, Snapshot
-from tests.support.node_clusters import environment_for
+from tests.support.snapshot_senders import sender_of
 
 TOTAL_BYTES = 40 * 1024 * 1024
 
 
 def transfer(round_trip_seconds, *megabits, accepted_bytes=SNAPSHOT_LARGE_CHUNK_BYTES, **options):
     """Return the duration of a transfer, and the sizes of its chunks. Each rate in `megabits` applies to a part of the file."""
-    clock, sent, sizes = Clock(), [], []
-    file = SimpleNamespace(snapshot=Snapshot(9, 1, Configuration()), size_bytes=TOTAL_BYTES, read=lambda _, size: range(size))
-    environment = environment_for(
-        clock=clock,
-        storage=SimpleNamespace(open_snapshot=lambda: file),
-        transport=SimpleNamespace(send_chunk=sent.append, recent_pings_seconds=lambda peer: [round_trip_seconds, 1.0]),
-        run_in_transfers=maybeDeferred,
-        **options,
-    )
-    sender = SnapshotSender(environment, Mock(), Mock(), Mock())
+    clock, sizes = Clock(), []
+    sender, sent = sender_of(Snapshot(9, 1, Configuration()), TOTAL_BYTES, [round_trip_seconds, 1.0], clock=clock, **options)
     sender.start("far", 1)
     while (chunk := sent.pop().message).data:
         assert sum(sizes) == chunk.offset

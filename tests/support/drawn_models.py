@@ -351,24 +351,23 @@ def _names_unheard(log, document, folder=PREFIX):
     return any(_names_unheard(log, value, f"{folder}{name}/") for name, value in document.items())
 
 
+def _untagged_unions_along(kind, path):
+    """Yield each outermost union without a tag that lies above this path, with the rest of the path."""
+    if kind.is_mapping:
+        yield from _untagged_unions_along(kind._replace(is_mapping=False), path[1:])
+    elif len(kind.members) > 1 and "type" not in kind.members[0]:
+        yield kind, path
+    else:
+        for inner, rest in _fields_along(kind, path):
+            yield from _untagged_unions_along(inner, rest)
+
+
 def _is_claimed_by_union(kind, path):
     """Return whether a union without a tag lies above this path, and one of its models could take an unknown name there.
 
     Only a model with `extra="allow"` or a mapping can take an unknown name. The result depends on the drawn model alone.
     """
-    if kind.is_mapping:
-        return _is_claimed_by_union(kind._replace(is_mapping=False), path[1:])
-    if len(kind.members) > 1 and "type" not in kind.members[0]:
-        return _takes_unknown_name(kind, path)
-    return any(_is_claimed_by_union(inner, rest) for inner, rest in _fields_along(kind, path))
-
-
-def _is_below_union(kind, path):
-    """Return whether a union without a tag lies above this path."""
-    if kind.is_mapping:
-        return _is_below_union(kind._replace(is_mapping=False), path[1:])
-    is_union = len(kind.members) > 1 and "type" not in kind.members[0]
-    return is_union or any(_is_below_union(inner, rest) for inner, rest in _fields_along(kind, path))
+    return any(_takes_unknown_name(union, rest) for union, rest in _untagged_unions_along(kind, path))
 
 
 def _takes_unknown_name(kind, path):
@@ -478,7 +477,7 @@ def judge(kind, is_pydantic):
                 if is_blamed and isinstance(refusal, str) and not set(place[:-1]) <= set(re.split(r"[.\n]", refusal)):
                     continue  # The library refuses it under another name of its table, so only an error can name it.
                 is_refused_below_old_name = other is None and isinstance(refusal, str) and "old_" in "".join(place[:-1])
-                if is_refused_below_old_name and (place[0] == "outer" or _is_below_union(kind, place[:-1])):
+                if is_refused_below_old_name and (place[0] == "outer" or any(_untagged_unions_along(kind, place[:-1]))):
                     continue  # A known limit: with an alias path or a union, the mirror refuses it like the library.
                 if other is not None and "unheard' to a union" in message:
                     continue  # The unknown key fits another model of a union, and the mirror warns of the consequence.

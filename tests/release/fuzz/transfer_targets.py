@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from unittest.mock import Mock
-
-from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
 
 from hraft.errors import BadMessage
-from hraft.node.snapshot_transfer import SnapshotSender
 from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_LARGE_CHUNK_BYTES, SnapshotChunkResponse
 from hraft.peers.wire import decode_message, encode_message
 from hraft.raft.types import Configuration, Snapshot
 from tests.release.fuzz.peer_targets import boxes_in
 from tests.release.fuzz.target import Target, expect, same
-from tests.support.node_clusters import environment_for
+from tests.support.snapshot_senders import sender_of
 
 _SNAPSHOT = Snapshot(9, 1, Configuration())
 _TOTAL_BYTES = 8 * SNAPSHOT_LARGE_CHUNK_BYTES
@@ -23,15 +18,7 @@ _TOTAL_BYTES = 8 * SNAPSHOT_LARGE_CHUNK_BYTES
 
 def _responses(data: bytes) -> None:
     """The link has a long round trip and unlimited bandwidth, so the leader always wants to enlarge the chunks."""
-    sent = []
-    file = SimpleNamespace(snapshot=_SNAPSHOT, size_bytes=_TOTAL_BYTES, read=lambda offset, size_bytes: range(size_bytes))
-    environment = environment_for(
-        clock=Clock(),
-        storage=SimpleNamespace(open_snapshot=lambda: file),
-        transport=SimpleNamespace(send_chunk=sent.append, recent_pings_seconds=lambda peer: [0.1]),
-        run_in_transfers=maybeDeferred,
-    )
-    sender = SnapshotSender(environment, Mock(), Mock(), Mock())
+    sender, sent = sender_of(_SNAPSHOT, _TOTAL_BYTES, [0.1], clock=Clock())
     sender.start("n2", _SNAPSHOT.term)
     is_refused = False
     for box in boxes_in(data)[0]:
