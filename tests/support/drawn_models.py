@@ -478,7 +478,7 @@ def judge(kind, is_pydantic):
                     continue  # The library refuses it under another name of its table, so only an error can name it.
                 is_refused_below_old_name = other is None and isinstance(refusal, str) and "old_" in "".join(place[:-1])
                 if is_refused_below_old_name and (place[0] == "outer" or any(_untagged_unions_along(kind, place[:-1]))):
-                    continue  # A known limit: with an alias path or a union, the mirror refuses it like the library.
+                    continue  # A documented limit: the mirror and the library both refuse, but the error can name another key.
                 if other is not None and "unheard' to a union" in message:
                     continue  # The unknown key fits another model of a union, and the mirror warns of the consequence.
                 names_that_field = f"'{PREFIX}{place[0]}".lower() in message.lower()
@@ -494,7 +494,8 @@ def judge(kind, is_pydantic):
                 is_named = f"'{PREFIX}{'/'.join(place)}" in message
                 # If the chosen model of a union drops a whole table, one warning names that table and not each of its keys.
                 tables = ("/".join(place[:length]) for length in range(1, len(place)))
-                is_named |= any(f"passes '{PREFIX}{table}' to a union" in message for table in tables)
+                mirror_log = _mirrored(model, after)[1]
+                is_named |= any(f"passes '{PREFIX}{table}' to a union" in mirror_log for table in tables)
                 # The import has stored nothing, because the rest of the document has a name that the model does not read.
                 is_named |= "UnknownKey" in message and f"'{PREFIX}{'/'.join(place)}': the model has no" not in message
                 assert is_named or of_mirror(before)[1], f"{after} gives\n{found}\nand not\n{expected}\n{message}"
