@@ -78,6 +78,7 @@ class Run:
         self._clients: list[Client] = []
         self._deck: list[str] = []
         self._active: dict[str, tuple[Fault, float]] = {}
+        self._finished_kinds: set[str] = set()
 
     def run(self) -> Report:
         """Run everything. Raises OSError if the cluster cannot be started."""
@@ -122,12 +123,12 @@ class Run:
     def _goes_on(self, seconds: float) -> bool:
         """Give a slow machine enough time for one fault of each kind."""
         is_missing = any(kind not in self.stage.injected for kind in self._kinds)
-        if self._lacks_downgrades():
+        if self._is_upgrade_unfinished():
             return seconds < self._seconds + EXTRA_SECONDS * self._nodes_count
         return seconds < self._seconds or (is_missing and seconds < self._seconds + EXTRA_SECONDS)
 
-    def _lacks_downgrades(self) -> bool:
-        return self._has_upgrades and self.stage.injected["downgrade"] < self._nodes_count
+    def _is_upgrade_unfinished(self) -> bool:
+        return self._has_upgrades and "upgrade" not in self._finished_kinds
 
     def _begin_one(self) -> None:
         """Return faults in random order, each kind once before any is repeated, so that short runs contain all kinds."""
@@ -145,6 +146,7 @@ class Run:
             self._active[kind] = (fault, next(fault) + time.monotonic())
         except StopIteration:
             del self._active[kind]
+            self._finished_kinds.add(kind)
 
     def _heal(self) -> None:
         for fault, _ in self._active.values():
@@ -160,7 +162,7 @@ class Run:
         stage.say("healed; judging")
         begun = time.monotonic()
         violations = list(stage.violations)
-        if self._lacks_downgrades():
+        if self._is_upgrade_unfinished():
             violations.append("the run ended before each node was upgraded and downgraded")
         if not ending.accepts_write(nodes, ending.SETTLE_SECONDS):
             seconds = f"{ending.SETTLE_SECONDS:g} s"

@@ -64,9 +64,9 @@ def test_an_upgrade_and_a_downgrade_under_load_are_linearizable(tmp_path: Path) 
     for name in ("node1", "node2", "node3"):
         assert f"upgrade: {name} runs {hraft.__version__}" in told
         assert f"downgrade: {name} runs 0.11.0" in told
-    # The cluster has mixed versions twice during the upgrade, and twice during the downgrade.
+    # The cluster has mixed versions twice during the upgrade, and twice during the downgrade. Each version also runs alone.
     for version in ("0.11.0", hraft.__version__):
-        assert told.count(f"all nodes serve under a leader that runs {version}") >= 4
+        assert told.count(f"all nodes serve under a leader that runs {version}") == 5
 
 
 def test_proxies_where_namespaces_are_not_permitted(tmp_path: Path) -> None:
