@@ -22,6 +22,22 @@ class TwoClustersTests(ClientTestCase):
             self.assertIn("the nodes belong to two clusters: http://node0:11000 to one, and http://node2:11000 to", str(refused))
         self.assertEqual([], self.cluster.received)
 
+    def claim_at_last_node(self, **claim):
+        self.cluster.clusters = dict(zip(self.cluster.nodes, (FIRST, FIRST, OTHER), strict=True))
+        self.cluster.claims[self.cluster.nodes[2]] = claim
+
+    def test_a_first_node_that_has_lost_its_data_is_no_second_cluster(self):
+        self.claim_at_last_node(is_paused=True, voters_count=1)
+        self.assertEqual(1, self.done(self.client.put("a", "1")).revision)
+
+    def test_a_single_node_that_serves_is_a_second_cluster(self):
+        self.claim_at_last_node(is_paused=False, voters_count=1)
+        self.assertEqual("two_clusters", self.fails(Refused, self.client.put("a", "1")).code)
+
+    def test_a_single_node_whose_pause_can_end_by_itself_is_a_second_cluster(self):
+        self.claim_at_last_node(is_paused=True, voters_count=1, other_addresses=["node0:11000"])
+        self.assertEqual("two_clusters", self.fails(Refused, self.client.put("a", "1")).code)
+
     def warnings_of_mirrors(self, *clusters):
         self.cluster.clusters = dict(zip(self.cluster.nodes, clusters, strict=True))
         warnings = []

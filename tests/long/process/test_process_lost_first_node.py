@@ -9,7 +9,11 @@ import time
 
 import pytest
 
+from hraft import BlockingClient, Credentials
+from hraft.auth.users import hash_token, line_of
+from hraft.kv.users import User
 from tests.releases import unpack_source
+from tests.support.client_threads import in_thread
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 
 #: Longer than the ten seconds after the last dial at which the alarm of a node with data ends.
@@ -41,6 +45,36 @@ def assert_stays_paused(node, seconds=SILENCE_SECONDS):
 
 def assert_names_the_ways_out(text):
     assert [] == [words for words in WAYS_OUT if words not in " ".join(text.split())]
+
+
+@in_thread
+def test_a_new_client_that_prefers_the_paused_node_uses_the_old_cluster(cluster):
+    nodes = lose_first_directory(cluster)
+    endpoints = [node.http_address for node in nodes]
+    with BlockingClient(endpoints, preferred_endpoints=endpoints[0]) as client:
+        client.put("colour", "green")
+        nodes[0].terminate()
+        assert ("50", "green") == (client.get("page_size").text, client.get("colour").text)
+
+
+@in_thread
+def test_a_paused_node_that_lacks_the_stored_users_rejects_no_new_client(cluster, tmp_path):
+    for name, content in (("users", line_of(User("ada", "admin", tokens=(hash_token("secret"),)))), ("token", b"secret")):
+        (tmp_path / name).touch(0o600)
+        (tmp_path / name).write_bytes(content)
+    options = "--auth", f"file:{tmp_path}/users"
+    first = cluster.node(*options).start().wait_until_started()
+    others = [cluster.node(*options, "--join-auth", f"{tmp_path}/token", join=[first]).start() for _ in range(2)]
+    endpoints = [first.http_address, *(node.wait_until_started().http_address for node in others)]
+    users = "--token-file", tmp_path / "token", "users"
+    assert 0 == hraft(first, *users, "add", "web", "--role", "write", "--no-password").returncode
+    credentials = Credentials.of_token(hraft(first, *users, "token", "web").stdout.strip())
+    first.kill()
+    shutil.rmtree(first.directory)
+    first.start().wait_for_log("so this node serves no clients")
+    with BlockingClient(endpoints, preferred_endpoints=endpoints[0], credentials=credentials) as client:
+        client.put("colour", "green")
+        assert "green" == client.get("colour").text
 
 
 def test_the_removal_of_its_member_ends_no_pause_and_an_empty_directory_with_join_does(cluster):
