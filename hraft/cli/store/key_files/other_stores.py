@@ -39,7 +39,7 @@ def read_consul(found: list[Any], warn: Warn) -> Iterator[Entry]:
             f'the list is not that of `consul kv export` ({error}); write an object, such as {{"colour": "blue"}}'
         ) from error
     if not pairs:
-        warn("the list is empty; Consul exports only the keys that its token may read, so check CONSUL_HTTP_TOKEN")
+        warn("the list is empty; check the prefix of the export, and whether CONSUL_HTTP_TOKEN may read its keys")
     if flagged := [pair.key for pair in pairs if pair.flags]:
         warn(f"the flags of {counted(len(flagged), 'key')} are left out, such as those of {quoted(flagged[0])}")
     for number, pair in enumerate(pairs, 1):
