@@ -47,7 +47,7 @@ class EndpointCheck:
 
         The check is best effort:
 
-        - An endpoint that is down is skipped. So is a first node that has lost its data, because that node stays paused.
+        - An endpoint that is down is skipped. So is a first node that has paused because it has lost its data.
         - If an endpoint times out, the remaining endpoints are not checked, because the network may be slow.
         - Endpoints that the first node lists as running members are not contacted, which saves a connection to each. This
           requires a member list that can be trusted (see `_with_members`).
@@ -71,8 +71,11 @@ class EndpointCheck:
             if response.cluster is None:
                 continue
             is_doubtful = response.cluster not in clusters.values() if clusters else _may_be_sole_member(response)
-            if is_doubtful and await self._has_lost_data(url, deadline, scope):
+            if is_doubtful and await self._has_lost_data(url, response.cluster, deadline, scope):
+                self._driver.close_idle_connections(url)
                 self._endpoints.failed(url)
+                # If this node has answered an earlier read, the client would otherwise stay with the node's empty cluster.
+                self._endpoints.forget_cluster_of(url)
                 continue
             # Fail now if the credentials are wrong. Sending the write would count as a second failed login.
             if response.status == 401 and self._exchanger.credentials is not None:
@@ -155,15 +158,18 @@ class EndpointCheck:
         self._driver.close_idle_connections(url)
         return response
 
-    async def _has_lost_data(self, url: str, deadline: float, scope: Scope) -> bool:
-        """Ask the node at `url` whether it is paused because it has started without its data. Return False if it does not say."""
+    async def _has_lost_data(self, url: str, cluster: str, deadline: float, scope: Scope) -> bool:
+        """Ask the node at `url` whether it is paused because it has started without its data. Return False if it does not say.
+
+        Only a node of `cluster` counts, because a load balancer can send this request to another node than the previous one.
+        """
         seconds = min(CLIENT_QUICK_ATTEMPT_SECONDS, max(0.01, deadline - self._driver.seconds()) / 10)
         try:
             response = await self._exchanger.exchange(url, Request("GET", "/v1/discovery"), seconds, seconds, scope)
         except (NoResponse, BadResponse):
             return False
         claim = read_claim(response.body, response.cluster)
-        return claim is not None and claim.has_lost_data
+        return claim is not None and claim.cluster == cluster and claim.has_lost_data
 
     def _with_members(self, response: Response) -> list[str]:
         """Return the URL that sent this `/v1/cluster` response, and, if its member list is trusted, the running endpoints."""

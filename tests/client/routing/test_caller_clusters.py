@@ -30,6 +30,25 @@ class TwoClustersTests(ClientTestCase):
         self.claim_at_last_node(is_paused=True, voters_count=1)
         self.assertEqual(1, self.done(self.client.put("a", "1")).revision)
 
+    def test_a_client_that_has_read_from_a_first_node_without_its_data_leaves_that_node_for_good(self):
+        """A node of 0.12 ends its pause by itself, and would then acknowledge the writes of this client."""
+        *members, _ = self.cluster.nodes
+        self.claim_at_last_node(is_paused=True, voters_count=1)
+        self.cluster.down.update(members)
+        self.done(self.client.get("a"))
+        self.cluster.down.clear()
+        self.client._caller.endpoints.served(members[0])  # The fake nodes list no members, so the check must begin at a member.
+        self.done(self.client.put("a", "1"))
+        self.cluster.claims.clear()
+        self.cluster.leader = 2
+        self.cluster.down.update(members)
+        self.fails(Unavailable, self.client.put("a", "2"), 60)
+        self.assertEqual(b"1", self.cluster.store.get(b"a").value)
+
+    def test_a_paused_node_does_not_excuse_another_cluster_behind_the_same_load_balancer(self):
+        self.claim_at_last_node(is_paused=True, voters_count=1, cluster="c" * 32)
+        self.assertEqual("two_clusters", self.fails(Refused, self.client.put("a", "1")).code)
+
     def test_a_single_node_that_serves_is_a_second_cluster(self):
         self.claim_at_last_node(is_paused=False, voters_count=1)
         self.assertEqual("two_clusters", self.fails(Refused, self.client.put("a", "1")).code)

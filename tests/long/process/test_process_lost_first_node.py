@@ -35,6 +35,17 @@ def lose_first_directory(cluster, *options):
     return first, *others
 
 
+def wait_until_out_of_contact(lost, others):
+    """Wait until the old cluster no longer lists the node as running. Until then, a client counts that node as a member."""
+
+    def is_out_of_contact():
+        members = lost.cluster.leader(among=others).ask("GET", "/v1/cluster").json()["members"]
+        [seconds] = [member.get("last_contact_seconds") for member in members if member["id"] == lost.node_id]
+        return seconds is None or seconds > 2
+
+    wait_until(is_out_of_contact, "the leader has lost contact")
+
+
 def assert_stays_paused(node, seconds=SILENCE_SECONDS):
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
@@ -55,6 +66,34 @@ def test_a_new_client_that_prefers_the_paused_node_uses_the_old_cluster(cluster)
         client.put("colour", "green")
         nodes[0].terminate()
         assert ("50", "green") == (client.get("page_size").text, client.get("colour").text)
+
+
+@in_thread
+def test_a_client_that_has_asked_a_paused_node_of_the_last_release_never_writes_to_that_node(cluster, tmp_path):
+    cluster.release = unpack_source("0.12.0", tmp_path / "release")
+    first, second, third = cluster.start(3)
+    first.kill()
+    shutil.rmtree(first.directory)
+    first.start().wait_for_log("serves no clients")
+    wait_until_out_of_contact(first, [second, third])
+    endpoints = [node.http_address for node in (first, second, third)]
+    with BlockingClient(endpoints, preferred_endpoints=endpoints[0]) as client:
+        client.cluster()
+        client.put("colour", "green")
+        assert 0 == hraft(second, "members", "remove", first.node_id).returncode
+        wait_until(lambda: first.ask("GET", "/readyz").status == 200, "the pause ends")
+        client.put("colour", "blue")
+        assert "blue" == client.get("colour").text
+    assert (404, 200) == (first.ask("GET", "/v1/kv/colour").status, second.ask("GET", "/v1/kv/colour").status)
+
+
+def test_the_command_removes_the_member_although_it_asks_the_paused_node_first(cluster):
+    first, second, third = lose_first_directory(cluster)
+    wait_until_out_of_contact(first, [second, third])
+    cluster.environment["HRAFT_PREFERRED_ENDPOINTS"] = first.http_address
+    endpoints = ",".join(node.http_address for node in (first, second, third))
+    assert 0 == hraft(first, "-e", endpoints, "members", "remove", first.node_id).returncode
+    assert 2 == len(cluster.leader(among=[second, third]).ask("GET", "/v1/cluster").json()["members"])
 
 
 @in_thread
