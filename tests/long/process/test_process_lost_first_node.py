@@ -11,6 +11,7 @@ import pytest
 
 from hraft import BlockingClient, Credentials
 from hraft.auth.users import hash_token, line_of
+from hraft.client.routing.endpoint_check import _CONTACT_SECONDS
 from hraft.kv.users import User
 from tests.releases import unpack_source
 from tests.support.client_threads import in_thread
@@ -41,7 +42,7 @@ def wait_until_out_of_contact(lost, others):
     def is_out_of_contact():
         members = lost.cluster.leader(among=others).ask("GET", "/v1/cluster").json()["members"]
         [seconds] = [member.get("last_contact_seconds") for member in members if member["id"] == lost.node_id]
-        return seconds is None or seconds > 2
+        return seconds is None or seconds > _CONTACT_SECONDS
 
     wait_until(is_out_of_contact, "the leader has lost contact")
 
