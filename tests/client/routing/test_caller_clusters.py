@@ -30,20 +30,19 @@ class TwoClustersTests(ClientTestCase):
         self.claim_at_last_node(is_paused=True, voters_count=1)
         self.assertEqual(1, self.done(self.client.put("a", "1")).revision)
 
-    def test_a_client_that_has_read_from_a_first_node_without_its_data_leaves_that_node_for_good(self):
-        """A node of 0.12 ends its pause by itself, and would then acknowledge the writes of this client."""
+    def test_a_client_that_has_read_from_a_first_node_without_its_data_writes_nowhere(self):
+        """The client has seen an empty store, so its write could replace a value of the old cluster with a default."""
         *members, _ = self.cluster.nodes
         self.claim_at_last_node(is_paused=True, voters_count=1)
         self.cluster.down.update(members)
-        self.done(self.client.get("a"))
+        self.assertIsNone(self.done(self.client.get("a")))
         self.cluster.down.clear()
         self.client._caller.endpoints.served(members[0])  # The fake nodes list no members, so the check must begin at a member.
-        self.done(self.client.put("a", "1"))
-        self.cluster.claims.clear()
-        self.cluster.leader = 2
-        self.cluster.down.update(members)
-        self.fails(Unavailable, self.client.put("a", "2"), 60)
-        self.assertEqual(b"1", self.cluster.store.get(b"a").value)
+        for _ in range(2):
+            refused = self.fails(Refused, self.client.put("a", "default"))
+            self.assertEqual("two_clusters", refused.code)
+            self.assertIn("this client has read from http://node2:11000, which has lost its data", str(refused))
+        self.assertIsNone(self.cluster.store.get(b"a"))
 
     def test_a_paused_node_does_not_excuse_another_cluster_behind_the_same_load_balancer(self):
         self.claim_at_last_node(is_paused=True, voters_count=1, cluster="c" * 32)

@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from hraft import BlockingClient, Credentials
+from hraft import BlockingClient, Credentials, Refused
 from hraft.auth.users import hash_token, line_of
 from hraft.client.routing.endpoint_check import _CONTACT_SECONDS
 from hraft.kv.users import User
@@ -80,21 +80,35 @@ def test_a_client_that_has_asked_a_paused_node_of_the_last_release_never_writes_
     endpoints = [node.http_address for node in (first, second, third)]
     with BlockingClient(endpoints, preferred_endpoints=endpoints[0]) as client:
         client.cluster()
-        client.put("colour", "green")
+        with pytest.raises(Refused, match="has lost its data"):
+            client.put("colour", "green")
         assert 0 == hraft(second, "members", "remove", first.node_id).returncode
         wait_until(lambda: first.ask("GET", "/readyz").status == 200, "the pause ends")
-        client.put("colour", "blue")
-        assert "blue" == client.get("colour").text
-    assert (404, 200) == (first.ask("GET", "/v1/kv/colour").status, second.ask("GET", "/v1/kv/colour").status)
+        with pytest.raises(Refused, match="two clusters"):
+            client.put("colour", "blue")
+    assert 404 == first.ask("GET", "/v1/kv/colour").status
 
 
-def test_the_command_removes_the_member_although_it_asks_the_paused_node_first(cluster):
-    first, second, third = lose_first_directory(cluster)
-    wait_until_out_of_contact(first, [second, third])
-    cluster.environment["HRAFT_PREFERRED_ENDPOINTS"] = first.http_address
-    endpoints = ",".join(node.http_address for node in (first, second, third))
-    assert 0 == hraft(first, "-e", endpoints, "members", "remove", first.node_id).returncode
-    assert 2 == len(cluster.leader(among=[second, third]).ask("GET", "/v1/cluster").json()["members"])
+@in_thread
+def test_a_client_that_has_read_the_empty_store_before_the_pause_overwrites_nothing(cluster):
+    first, *others = nodes = cluster.start(3)
+    cluster.write("page_size", "50")
+    for node in nodes:
+        node.kill()
+    shutil.rmtree(first.directory)
+    first.start().wait_until_started()
+    with BlockingClient([node.http_address for node in nodes]) as client:
+        assert client.get("page_size") is None
+        for node in others:
+            node.start()
+        for node in others:
+            node.wait_until_started()
+        first.wait_for_log("so this node serves no clients")
+        wait_until_out_of_contact(first, others)
+        with pytest.raises(Refused, match="has lost its data"):
+            client.put("page_size", "default")
+    with BlockingClient(others[0].http_address) as client:
+        assert "50" == client.get("page_size").text
 
 
 @in_thread
