@@ -16,6 +16,8 @@ from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
 @pytest.mark.parametrize("program", PROGRAMS, ids=["asyncio", "blocking", "twisted"])
 def test_a_program_survives_its_leader(cluster: ProcessCluster, program: str) -> None:
     """It finishes without an error, and each write was executed exactly once."""
+    key = "web/counters/runs"
+    assert f'"{key}"' in program, "the leader would be killed only after the program has ended"
     nodes = cluster.start(3)
     endpoints = ",".join(f"http://{node.http_address}" for node in nodes)
     environment = {**cluster.environment, "HRAFT_ENDPOINTS": endpoints}
@@ -24,7 +26,7 @@ def test_a_program_survives_its_leader(cluster: ProcessCluster, program: str) ->
     )
     try:
         leader = cluster.leader()
-        wait_until(lambda: int(leader.get("counter") or 0) > 20 or running.poll() is not None, "the program counts")
+        wait_until(lambda: int(leader.get(key) or 0) > 20 or running.poll() is not None, "the program counts")
         leader.kill()
         output, _ = running.communicate(timeout=2 * PATIENCE_SECONDS)
     finally:
