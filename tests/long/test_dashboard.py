@@ -234,9 +234,10 @@ def test_the_charts_after_a_reload(cluster: ProcessCluster, browser: Any) -> Non
     for number in range(20):
         node.set("a", str(number))
     looker.wait_for("#latency-tile", "p99")
-    looker.wait_for("#writes-tile", "highest")
-    looker.page.wait_for_selector("#writes-tile .axis:not(:text('highest 0'))")
+    # The writes can span several updates of the page, and each update can raise the highest rate.
+    looker.wait_for("#revision", "revision 20")
     highest = looker.text("#writes-tile .axis")
+    assert "highest 0 per" not in highest
     looker.page.reload()
     looker.wait_for("#writes-tile .axis", highest.split("highest")[1].strip())
 
