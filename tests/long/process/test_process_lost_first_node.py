@@ -111,6 +111,15 @@ def test_a_client_that_has_read_the_empty_store_before_the_pause_overwrites_noth
         assert "50" == client.get("page_size").text
 
 
+def test_the_command_removes_the_member_although_it_asks_the_paused_node_first(cluster):
+    first, second, third = lose_first_directory(cluster)
+    wait_until_out_of_contact(first, [second, third])
+    cluster.environment["HRAFT_PREFERRED_ENDPOINTS"] = first.http_address
+    endpoints = ",".join(node.http_address for node in (first, second, third))
+    assert 0 == hraft(first, "-e", endpoints, "members", "remove", first.node_id).returncode
+    assert 2 == len(cluster.leader(among=[second, third]).ask("GET", "/v1/cluster").json()["members"])
+
+
 @in_thread
 def test_a_paused_node_that_lacks_the_stored_users_rejects_no_new_client(cluster, tmp_path):
     for name, content in (("users", line_of(User("ada", "admin", tokens=(hash_token("secret"),)))), ("token", b"secret")):
