@@ -55,7 +55,6 @@ class EndpointCheck:
         """
         self.is_due = False
         clusters: dict[str, str] = {}
-        paused_urls: dict[str | None, str] = {}  # By the id of the cluster.
         for url in self._endpoints.in_order():
             if url in clusters:
                 continue
@@ -75,8 +74,13 @@ class EndpointCheck:
             is_doubtful = response.cluster not in clusters.values() if clusters else _may_be_sole_member(response)
             if is_doubtful and await self._has_lost_data(url, response.cluster, deadline, scope):
                 self._driver.close_idle_connections(url)
+                # A client that has read from the empty store must not write to the old cluster, where it could replace a value
+                # that seemed to be missing. Nor may it write to the paused node, because a node of 0.12 ends its pause by itself.
+                if response.cluster == self._endpoints.cluster:
+                    self.is_due = True
+                    detail = f"{TWO_CLUSTERS}: this client has read from {url}, which has lost its data; leave that endpoint out"
+                    raise Refused(detail, "two_clusters")
                 self._endpoints.failed(url)
-                paused_urls[response.cluster] = url
                 continue
             # Fail now if the credentials are wrong. Sending the write would count as a second failed login.
             if response.status == 401 and self._exchanger.credentials is not None:
@@ -98,12 +102,6 @@ class EndpointCheck:
             note_cluster = self._endpoints.may_use if is_related else self._clusters.is_in_cluster
             for each in found:
                 note_cluster(each, response.cluster)
-        # A client that has read from the empty store must not write to the old cluster, where it could replace a value that
-        # seemed to be missing. Nor may it write to the paused node, because a node of 0.12 ends its pause by itself.
-        if paused_url := paused_urls.get(self._endpoints.cluster):
-            self.is_due = True
-            detail = f"{TWO_CLUSTERS}: this client has read from {paused_url}, which has lost its data; leave that endpoint out"
-            raise Refused(detail, "two_clusters")
         self._has_compared_all_endpoints = True
 
     def in_background(self, call: Callable[..., Awaitable[Response]], overload: OverloadRules) -> None:

@@ -11,7 +11,6 @@ import pytest
 
 from hraft import BlockingClient, Credentials, Refused
 from hraft.auth.users import hash_token, line_of
-from hraft.client.routing.endpoint_check import _CONTACT_SECONDS
 from hraft.kv.users import User
 from tests.releases import unpack_source
 from tests.support.client_threads import in_thread
@@ -34,17 +33,6 @@ def lose_first_directory(cluster, *options):
     first.directory.rename(f"{first.directory}.original")
     first.start().wait_for_log("so this node serves no clients")
     return first, *others
-
-
-def wait_until_out_of_contact(lost, others):
-    """Wait until the old cluster no longer lists the node as running. Until then, a client counts that node as a member."""
-
-    def is_out_of_contact():
-        members = lost.cluster.leader(among=others).ask("GET", "/v1/cluster").json()["members"]
-        [seconds] = [member.get("last_contact_seconds") for member in members if member["id"] == lost.node_id]
-        return seconds is None or seconds > _CONTACT_SECONDS
-
-    wait_until(is_out_of_contact, "the leader has lost contact")
 
 
 def assert_stays_paused(node, seconds=SILENCE_SECONDS):
@@ -76,7 +64,6 @@ def test_a_client_that_has_asked_a_paused_node_of_the_last_release_never_writes_
     first.kill()
     shutil.rmtree(first.directory)
     first.start().wait_for_log("serves no clients")
-    wait_until_out_of_contact(first, [second, third])
     endpoints = [node.http_address for node in (first, second, third)]
     with BlockingClient(endpoints, preferred_endpoints=endpoints[0]) as client:
         client.cluster()
@@ -104,20 +91,22 @@ def test_a_client_that_has_read_the_empty_store_before_the_pause_overwrites_noth
         for node in others:
             node.wait_until_started()
         first.wait_for_log("so this node serves no clients")
-        wait_until_out_of_contact(first, others)
         with pytest.raises(Refused, match="has lost its data"):
             client.put("page_size", "default")
     with BlockingClient(others[0].http_address) as client:
         assert "50" == client.get("page_size").text
 
 
-def test_the_command_removes_the_member_although_it_asks_the_paused_node_first(cluster):
-    first, second, third = lose_first_directory(cluster)
-    wait_until_out_of_contact(first, [second, third])
+def test_a_command_that_has_read_from_the_paused_node_names_the_endpoint_to_leave_out(cluster):
+    first, *others = lose_first_directory(cluster)
+    removal = "members", "remove", first.node_id
+    other_endpoints = ",".join(node.http_address for node in others)
     cluster.environment["HRAFT_PREFERRED_ENDPOINTS"] = first.http_address
-    endpoints = ",".join(node.http_address for node in (first, second, third))
-    assert 0 == hraft(first, "-e", endpoints, "members", "remove", first.node_id).returncode
-    assert 2 == len(cluster.leader(among=[second, third]).ask("GET", "/v1/cluster").json()["members"])
+    refused = hraft(first, "-e", f"{first.http_address},{other_endpoints}", *removal)
+    assert 0 != refused.returncode
+    assert f"{first.http_address}, which has lost its data; leave that endpoint out" in refused.stderr
+    assert 0 == hraft(first, "-e", other_endpoints, *removal).returncode
+    assert 2 == len(cluster.leader(among=others).ask("GET", "/v1/cluster").json()["members"])
 
 
 @in_thread
