@@ -99,11 +99,6 @@ class ReportedClaim(msgspec.Struct, frozen=True):
     other_addresses: tuple[str, ...] = ()
     former_other_addresses: tuple[str, ...] = ()
 
-    @property
-    def has_lost_data(self) -> bool:
-        """Whether this is a first node that has paused because its old cluster dialled it. No other pause lacks an address."""
-        return bool(self.is_paused) and self.voters_count == 1 and not self.other_addresses
-
 
 class _Discovery(msgspec.Struct):
     node_id: str = ""

@@ -195,8 +195,6 @@ class FakeCluster:
         self.clusters: dict[str, str] = {}
         #: Fields of the claim that a node reports at /v1/discovery.
         self.claims: dict[str, dict[str, bool]] = {}
-        #: The nodes that each node lists as running members when a client checks its endpoints. By default, there is no list.
-        self.running_members = {}
 
     @property
     def endpoints(self) -> str:
@@ -297,9 +295,6 @@ class FakeCluster:
                 return Deferred(lambda it: it.errback(ResponseNeverReceived([Failure(CancelledError())])))
             if received.path == "/readyz" and self.claims.get(received.node, {}).get("is_paused"):
                 return succeed(Response(503, b"paused\n", self._cluster_header(received)))
-            if received.path == "/v1/cluster" and (urls := self.running_members.get(received.node)):
-                members = [{"id": url, "http_address": url, "last_contact_ms": 0} for url in urls]
-                return succeed(Response(200, {"cluster_id": "c1", "term": 3, "members": members}, self._cluster_header(received)))
             return succeed(Response(200, b"ok\n", self._cluster_header(received)))
         self.received.append(received)
         # A node waits for a stopped leader if only the leader can answer.

@@ -16,7 +16,7 @@ from hraft.client.routing.scope import Scope
 from hraft.client.routing.timeouts import CLIENT_QUICK_ATTEMPT_SECONDS
 from hraft.client.wire.encoding import read_cluster
 from hraft.client.wire.messages import Request, Response, error_from
-from hraft.cluster_identity import has_same_ids, read_claim
+from hraft.cluster_identity import has_same_ids
 from hraft.limits import CLIENT_TIMEOUT_SECONDS
 
 #: Before its first write, a client checks that all endpoints belong to the same cluster. Once one endpoint has reported its
@@ -47,8 +47,7 @@ class EndpointCheck:
 
         The check is best effort:
 
-        - An endpoint that is down is skipped. So is a first node that has paused because it has lost its data, unless the
-          client has read from that node.
+        - An endpoint that is down is skipped.
         - If an endpoint times out, the remaining endpoints are not checked, because the network may be slow.
         - Endpoints that the first node lists as running members are not contacted, which saves a connection to each. This
           requires a member list that can be trusted (see `_with_members`).
@@ -70,17 +69,6 @@ class EndpointCheck:
                     return
                 continue
             if response.cluster is None:
-                continue
-            is_doubtful = response.cluster not in clusters.values() if clusters else _may_be_sole_member(response)
-            if is_doubtful and await self._has_lost_data(url, response.cluster, deadline, scope):
-                self._driver.close_idle_connections(url)
-                # A client that has read from the empty store must not write to the old cluster, where it could replace a value
-                # that seemed to be missing. Nor may it write to the paused node, because a node of 0.12 ends its pause by itself.
-                if response.cluster == self._endpoints.cluster:
-                    self.is_due = True
-                    detail = f"{TWO_CLUSTERS}: this client has read from {url}, which has lost its data; leave that endpoint out"
-                    raise Refused(detail, "two_clusters")
-                self._endpoints.failed(url)
                 continue
             # Fail now if the credentials are wrong. Sending the write would count as a second failed login.
             if response.status == 401 and self._exchanger.credentials is not None:
@@ -163,19 +151,6 @@ class EndpointCheck:
         self._driver.close_idle_connections(url)
         return response
 
-    async def _has_lost_data(self, url: str, cluster: str, deadline: float, scope: Scope) -> bool:
-        """Ask the node at `url` whether it is paused because it has started without its data. Return False if it does not say.
-
-        Only a node of `cluster` counts, because a load balancer can send this request to another node than the previous one.
-        """
-        seconds = min(CLIENT_QUICK_ATTEMPT_SECONDS, max(0.01, deadline - self._driver.seconds()) / 10)
-        try:
-            response = await self._exchanger.exchange(url, Request("GET", "/v1/discovery"), seconds, seconds, scope)
-        except (NoResponse, BadResponse):
-            return False
-        claim = read_claim(response.body, response.cluster)
-        return claim is not None and claim.cluster == cluster and claim.has_lost_data
-
     def _with_members(self, response: Response) -> list[str]:
         """Return the URL that sent this `/v1/cluster` response, and, if its member list is trusted, the running endpoints."""
         with suppress(BadResponse):
@@ -190,11 +165,3 @@ class EndpointCheck:
             if response.url in running:
                 return [url for url in self._endpoints.urls if url in running]
         return [response.url]
-
-
-def _may_be_sole_member(response: Response) -> bool:
-    """Return whether a `/v1/cluster` response lists one member, or rejects the login, as a node without the stored users does."""
-    try:
-        return response.status == 401 or len(read_cluster(response.body).members) == 1
-    except BadResponse:
-        return False

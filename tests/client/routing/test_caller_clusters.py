@@ -22,57 +22,10 @@ class TwoClustersTests(ClientTestCase):
             self.assertIn("the nodes belong to two clusters: http://node0:11000 to one, and http://node2:11000 to", str(refused))
         self.assertEqual([], self.cluster.received)
 
-    def claim_at_last_node(self, **claim):
+    def test_a_paused_first_node_without_its_data_counts_as_a_second_cluster(self):
+        """Before its pause, that node may have granted a lock, or have reported a key as missing."""
         self.cluster.clusters = dict(zip(self.cluster.nodes, (FIRST, FIRST, OTHER), strict=True))
-        self.cluster.claims[self.cluster.nodes[2]] = claim
-
-    def test_a_first_node_that_has_lost_its_data_is_no_second_cluster(self):
-        self.claim_at_last_node(is_paused=True, voters_count=1)
-        self.assertEqual(1, self.done(self.client.put("a", "1")).revision)
-
-    def read_from_a_first_node_without_its_data(self):
-        """The client then has seen an empty store, so its write could replace a value of the old cluster with a default."""
-        self.claim_at_last_node(is_paused=True, voters_count=1)
-        *members, lost = self.cluster.nodes
-        self.cluster.running_members[lost] = [lost]
-        self.cluster.down.update(members)
-        self.assertIsNone(self.done(self.client.get("a")))
-        self.cluster.down.clear()
-
-    def assert_write_is_refused(self):
-        refused = self.fails(Refused, self.client.put("a", "default"), CLIENT_CLUSTER_CHECK_SECONDS)
-        self.assertEqual("two_clusters", refused.code)
-        self.assertIn("this client has read from http://node2:11000, which has lost its data", str(refused))
-        self.assertIsNone(self.cluster.store.get(b"a"))
-
-    def test_a_client_that_has_read_from_a_first_node_without_its_data_writes_nowhere(self):
-        self.read_from_a_first_node_without_its_data()
-        self.client._caller.endpoints.served(self.cluster.nodes[0])  # The check now begins at a member of the old cluster.
-        for _ in range(2):
-            self.assert_write_is_refused()
-
-    def test_that_client_is_refused_although_the_old_cluster_lists_the_paused_node_as_running(self):
-        """A new leader does so for a moment, and the node pauses at just that time."""
-        self.read_from_a_first_node_without_its_data()
-        self.cluster.running_members[self.cluster.nodes[0]] = self.cluster.nodes
-        self.assert_write_is_refused()
-
-    def test_that_client_is_refused_although_another_endpoint_times_out(self):
-        self.read_from_a_first_node_without_its_data()
-        self.cluster.stopped.add(self.cluster.nodes[1])
-        for _ in range(2):
-            self.assert_write_is_refused()
-
-    def test_a_paused_node_does_not_excuse_another_cluster_behind_the_same_load_balancer(self):
-        self.claim_at_last_node(is_paused=True, voters_count=1, cluster="c" * 32)
-        self.assertEqual("two_clusters", self.fails(Refused, self.client.put("a", "1")).code)
-
-    def test_a_single_node_that_serves_is_a_second_cluster(self):
-        self.claim_at_last_node(is_paused=False, voters_count=1)
-        self.assertEqual("two_clusters", self.fails(Refused, self.client.put("a", "1")).code)
-
-    def test_a_single_node_whose_pause_can_end_by_itself_is_a_second_cluster(self):
-        self.claim_at_last_node(is_paused=True, voters_count=1, other_addresses=["node0:11000"])
+        self.cluster.claims[self.cluster.nodes[2]] = {"is_paused": True, "voters_count": 1}
         self.assertEqual("two_clusters", self.fails(Refused, self.client.put("a", "1")).code)
 
     def warnings_of_mirrors(self, *clusters):

@@ -9,9 +9,7 @@ import time
 
 import pytest
 
-from hraft import BlockingClient, Credentials, Refused
-from hraft.auth.users import hash_token, line_of
-from hraft.kv.users import User
+from hraft import BlockingClient, Refused
 from tests.releases import unpack_source
 from tests.support.client_threads import in_thread
 from tests.support.processes import PATIENCE_SECONDS, wait_until
@@ -48,35 +46,6 @@ def assert_names_the_ways_out(text):
 
 
 @in_thread
-def test_a_new_client_that_prefers_the_paused_node_uses_the_old_cluster(cluster):
-    nodes = lose_first_directory(cluster)
-    endpoints = [node.http_address for node in nodes]
-    with BlockingClient(endpoints, preferred_endpoints=endpoints[0]) as client:
-        client.put("colour", "green")
-        nodes[0].terminate()
-        assert ("50", "green") == (client.get("page_size").text, client.get("colour").text)
-
-
-@in_thread
-def test_a_client_that_has_asked_a_paused_node_of_the_last_release_never_writes_to_that_node(cluster, tmp_path):
-    cluster.release = unpack_source("0.12.0", tmp_path / "release")
-    first, second, third = cluster.start(3)
-    first.kill()
-    shutil.rmtree(first.directory)
-    first.start().wait_for_log("serves no clients")
-    endpoints = [node.http_address for node in (first, second, third)]
-    with BlockingClient(endpoints, preferred_endpoints=endpoints[0]) as client:
-        client.cluster()
-        with pytest.raises(Refused, match="has lost its data"):
-            client.put("colour", "green")
-        assert 0 == hraft(second, "members", "remove", first.node_id).returncode
-        wait_until(lambda: first.ask("GET", "/readyz").status == 200, "the pause ends")
-        with pytest.raises(Refused, match="two clusters"):
-            client.put("colour", "blue")
-    assert 404 == first.ask("GET", "/v1/kv/colour").status
-
-
-@in_thread
 def test_a_client_that_has_read_the_empty_store_before_the_pause_overwrites_nothing(cluster):
     first, *others = nodes = cluster.start(3)
     cluster.write("page_size", "50")
@@ -84,49 +53,39 @@ def test_a_client_that_has_read_the_empty_store_before_the_pause_overwrites_noth
         node.kill()
     shutil.rmtree(first.directory)
     first.start().wait_until_started()
-    with BlockingClient([node.http_address for node in nodes]) as client:
+    endpoints = [node.http_address for node in nodes]
+    with BlockingClient(endpoints) as client:
         assert client.get("page_size") is None
         for node in others:
             node.start()
         for node in others:
             node.wait_until_started()
         first.wait_for_log("so this node serves no clients")
-        with pytest.raises(Refused, match="has lost its data"):
+        with pytest.raises(Refused, match="two clusters"):
             client.put("page_size", "default")
-    with BlockingClient(others[0].http_address) as client:
+    first.terminate()
+    with BlockingClient(endpoints) as client:
+        client.put("colour", "green")
         assert "50" == client.get("page_size").text
 
 
-def test_a_command_that_has_read_from_the_paused_node_names_the_endpoint_to_leave_out(cluster):
-    first, *others = lose_first_directory(cluster)
-    removal = "members", "remove", first.node_id
-    other_endpoints = ",".join(node.http_address for node in others)
-    cluster.environment["HRAFT_PREFERRED_ENDPOINTS"] = first.http_address
-    refused = hraft(first, "-e", f"{first.http_address},{other_endpoints}", *removal)
-    assert 0 != refused.returncode
-    assert f"{first.http_address}, which has lost its data; leave that endpoint out" in refused.stderr
-    assert 0 == hraft(first, "-e", other_endpoints, *removal).returncode
-    assert 2 == len(cluster.leader(among=others).ask("GET", "/v1/cluster").json()["members"])
-
-
 @in_thread
-def test_a_paused_node_that_lacks_the_stored_users_rejects_no_new_client(cluster, tmp_path):
-    for name, content in (("users", line_of(User("ada", "admin", tokens=(hash_token("secret"),)))), ("token", b"secret")):
-        (tmp_path / name).touch(0o600)
-        (tmp_path / name).write_bytes(content)
-    options = "--auth", f"file:{tmp_path}/users"
-    first = cluster.node(*options).start().wait_until_started()
-    others = [cluster.node(*options, "--join-auth", f"{tmp_path}/token", join=[first]).start() for _ in range(2)]
-    endpoints = [first.http_address, *(node.wait_until_started().http_address for node in others)]
-    users = "--token-file", tmp_path / "token", "users"
-    assert 0 == hraft(first, *users, "add", "web", "--role", "write", "--no-password").returncode
-    credentials = Credentials.of_token(hraft(first, *users, "token", "web").stdout.strip())
+def test_a_lock_that_the_empty_store_has_granted_gets_no_second_holder(cluster):
+    first, *others = nodes = cluster.start(3)
+    for node in others:
+        node.send_signal(signal.SIGSTOP)
     first.kill()
     shutil.rmtree(first.directory)
-    first.start().wait_for_log("so this node serves no clients")
-    with BlockingClient(endpoints, preferred_endpoints=endpoints[0], credentials=credentials) as client:
-        client.put("colour", "green")
-        assert "green" == client.get("colour").text
+    first.start().wait_until_started()
+    with BlockingClient(first.http_address) as holder:
+        holder.lock("job").acquire()
+        for node in others:
+            node.send_signal(signal.SIGCONT)
+        first.wait_for_log("split_brain")
+        cluster.leader(among=others)
+        endpoints = [node.http_address for node in nodes]
+        with BlockingClient(endpoints, preferred_endpoints=endpoints[0]) as rival, pytest.raises(Refused, match="two clusters"):
+            rival.lock("job").acquire()
 
 
 def test_the_removal_of_its_member_ends_no_pause_and_an_empty_directory_with_join_does(cluster):
