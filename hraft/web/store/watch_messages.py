@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 from enum import Enum
@@ -16,9 +17,11 @@ from hraft.kv.encoding import split
 from hraft.kv.history import Event
 from hraft.web.bodies import KeyDocument, RecordDocument, fill, record_document
 
+_LINE_BREAKS: Final = {"\u0085".encode(): rb"\u0085", "\u2028".encode(): rb"\u2028", "\u2029".encode(): rb"\u2029"}
+
 
 class StreamFormat(Enum):
-    """The format of messages: server-sent events (HTML standard, 9.2) or lines of JSON. The value is the Content-Type."""
+    """The format of messages: server-sent events (HTML standard, 9.2) or lines of JSON. The value is the media type."""
 
     EVENTS = b"text/event-stream"
     LINES = b"application/x-ndjson"
@@ -29,16 +32,25 @@ class WatchFilter:
     """Selects the changes that a watcher receives, and encodes the messages for the watcher.
 
     The filter matches the keys in `[start, end)`, or only the key `start` if `end` is None. An empty `end` means that the range
-    has no upper bound. If `wants_previous` is true, each event includes the key's previous record.
+    has no upper bound. If `wants_previous` is true, each event includes the key's previous record. If `is_ascii` is true, the
+    JSON has escape sequences for all characters that are not ASCII.
     """
 
     start: bytes
     end: bytes | None
     wants_previous: bool = False
     form: StreamFormat = StreamFormat.EVENTS
+    is_ascii: bool = False
 
     def sees(self, key: bytes) -> bool:
         return is_within(key, self.start, self.end)
+
+    @property
+    def content_type(self) -> bytes:
+        """The Content-Type of the stream. Without a charset, `requests` decodes server-sent events as Latin-1."""
+        if self.form is StreamFormat.EVENTS and not self.is_ascii:
+            return self.form.value + b"; charset=utf-8"
+        return self.form.value
 
     @property
     def ends_without_leader(self) -> bool:
@@ -61,11 +73,23 @@ class WatchFilter:
     @property
     def event_cache_key(self) -> Hashable:
         """A cache key for encoded events: filters with the same `event_cache_key` encode each event to the same bytes."""
-        return self.wants_previous
+        return self.wants_previous, self.is_ascii
 
     def event(self, event: Event) -> bytes:
         """Encode one event, for use in `change`. An empty result means that this watch omits the event."""
-        return event_text(event, self.wants_previous)
+        record, previous = event.record, event.previous
+        document: _Put | _Delete
+        if record is None:
+            document = _Delete(*split(event.key), event.revision)
+        else:
+            document = _Put(*split(event.key))
+            fill(document, record)
+        if self.wants_previous:
+            document.prev = None if previous is None else record_document(event.key, previous)
+        text = _encode(document)
+        if text.isascii():
+            return text
+        return _escaped(text, self.is_ascii)
 
     def begin(self, revision: int) -> bytes:
         """Return the first message of a watch that starts after `revision`."""
@@ -83,7 +107,11 @@ class WatchFilter:
     def error(self, problem: Problem) -> bytes:
         """Return the last message of a watch, with the reason for its end."""
         body = problem.body(b"GET")
-        return self._message(b"error", b"", (body if self.form is StreamFormat.EVENTS else _untyped(body))[1:-1])
+        if self.form is StreamFormat.LINES:
+            body = _untyped(body)
+        if not body.isascii():
+            body = _escaped(body, self.is_ascii)
+        return self._message(b"error", b"", body[1:-1])
 
     def _message(self, kind: bytes, id_line: bytes, fields: bytes) -> bytes:
         """Return a message in this filter's format.
@@ -105,18 +133,16 @@ class _Delete(KeyDocument, tag_field="type", tag="delete", gc=False):
     prev: RecordDocument | UnsetType | None = UNSET
 
 
-def event_text(event: Event, wants_previous: bool) -> bytes:
-    """Encode an event as JSON."""
-    record, previous = event.record, event.previous
-    document: _Put | _Delete
-    if record is None:
-        document = _Delete(*split(event.key), event.revision)
-    else:
-        document = _Put(*split(event.key))
-        fill(document, record)
-    if wants_previous:
-        document.prev = None if previous is None else record_document(event.key, previous)
-    return _encode(document)
+def _escaped(text: bytes, is_ascii: bool) -> bytes:
+    """Escape Unicode's line breaks in JSON. If `is_ascii` is true, escape all characters that are not ASCII.
+
+    JSON allows these line breaks in strings, but libraries that use `str.splitlines` would split a message at them.
+    """
+    if is_ascii:
+        return json.dumps(msgspec.json.decode(text), separators=(",", ":")).encode()
+    for line_break, escape in _LINE_BREAKS.items():
+        text = text.replace(line_break, escape)
+    return text
 
 
 def _untyped(body: bytes) -> bytes:
