@@ -448,7 +448,7 @@ class Logins:
             if failed.is_to_be_logged(address):
                 # Do not log an unknown user name: it may be a password in the wrong field.
                 known_name = name if name in self._users else None
-                if is_confirmed:
+                if is_confirmed or name in self.file_users:
                     _log.warn("failed login from {address}", address=address, user=known_name)
                 else:
                     text = "could not check the login from {address}: this node has no leader to confirm its users"
