@@ -4,7 +4,7 @@ from datetime import datetime, timedelta, timezone
 
 import pytest
 
-from hraft.cli.locking.job_verdict import Schedule, schedule_of, verdict_of
+from hraft.cli.locking.job_verdict import Schedule, schedule_of, schedule_of_period, verdict_of
 
 HOUR_SECONDS = 3600
 
@@ -52,3 +52,22 @@ def test_the_verdict_on_a_thursday_at_eight(done_period, every, grace_seconds, e
 )
 def test_named_periods_are_compared_by_their_numbers(done_period, expected):
     assert expected == verdict_of(done_period, Schedule("release-10"))[0]
+
+
+@pytest.mark.parametrize(
+    ("due_period", "done_period", "expected"),
+    [
+        ("2027-01-03", "2027-01-10", "on_time"),
+        ("2026-12-01", "2028-01-04", "on_time"),
+        ("2026-12-01", "2028-01-05", "in_future"),
+        ("2030-01-01", "2031-01-02", "on_time"),
+        ("2030-01-01", "2031-01-03", "in_future"),
+        ("9999-12-30", "9999-12-31", "on_time"),
+        ("2027-40-01", "2072-40-01", "on_time"),
+        ("20270103", "20270103", "on_time"),
+        ("release-1", "release-9999", "on_time"),
+    ],
+)
+def test_only_a_date_more_than_366_days_after_today_and_the_due_date_is_in_the_future(due_period, done_period, expected):
+    today = datetime(2027, 1, 3, tzinfo=timezone.utc)
+    assert expected == verdict_of(done_period, schedule_of_period(due_period, today.timestamp))[0]
