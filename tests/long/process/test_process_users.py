@@ -168,6 +168,50 @@ def test_o8_users_of_the_whole_cluster(cluster: ProcessCluster) -> None:
     assert 401 == wait_until(lambda: (found := login(nodes[2], "bob")) != 503 and found, "the node has joined")
 
 
+#: Runs a node that receives heartbeats but no entries while a file exists, as behind a congested link. The node deletes the file
+#: when a serializable read begins to catch up.
+LAGGING_NODE = """
+import os, sys
+from twisted.application.twist._twist import Twist
+from hraft.etcd import serializable_reads
+from hraft.raft.node import RaftNode
+
+path, step, call = sys.argv[1], RaftNode.step, serializable_reads.Call
+
+def step_without_entries(node, envelope):
+    if not (getattr(envelope.message, "entries", None) and os.path.exists(path)):
+        return step(node, envelope)
+
+def end_lag(catch_up):
+    os.remove(path)
+    return call(catch_up)
+
+RaftNode.step, serializable_reads.Call = step_without_entries, end_lag
+Twist.main(["twist", *sys.argv[sys.argv.index("hraft"):]])
+"""
+
+
+@pytest.mark.parametrize(("removed", "status"), [("bob", 200), ("ada", 503)])
+def test_a_lagging_node_shows_a_removed_user_no_later_value(cluster: ProcessCluster, removed: str, status: int) -> None:
+    protected, lag = Protected(cluster), cluster.folder / "lag"
+    [leader] = cluster.start(1, *PATIENT, *protected.options)
+    replica = cluster.node(*PATIENT, "--learner", *protected.options, join=[leader])
+    replica.under = (sys.executable, "-c", LAGGING_NODE, str(lag))
+    replica.start().wait_until_started()
+    for name in ("ada", "bob"):
+        assert 0 == protected.add(leader, name).returncode
+    assert 404 == login(replica, "ada")
+    lag.touch()
+    assert 0 == protected.run(leader, f"users remove {removed}").returncode
+    root = basic("root", PASSWORD)
+    revision = leader.ask("PUT", "/v1/kv/a", b"new", headers=root).json()["revision"]
+    wait_until(lambda: replica.ask("GET", "/v1/kv/a?level=stale&max_lag=1500", headers=root).status == 503, "the replica lags")
+    read = json.dumps({"key": "YQ==", "serializable": True, "revision": revision + 1}).encode()
+    reply = replica.ask("POST", "/v3/kv/range", read, headers=basic("ada", "open sesame"))
+    assert not lag.exists()
+    assert status == reply.status
+
+
 @pytest.mark.scenario("O15")
 def test_o15_users_of_a_backup(cluster: ProcessCluster) -> None:
     """A restored cluster has them, unless the operator leaves them out."""
