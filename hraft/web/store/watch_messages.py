@@ -49,7 +49,7 @@ class WatchFilter:
     def content_type(self) -> bytes:
         """The Content-Type of the stream. Without a charset, `requests` decodes server-sent events as Latin-1."""
         if self.form is StreamFormat.EVENTS and not self.is_ascii:
-            return self.form.value + b"; charset=utf-8"
+            return b"%s; charset=utf-8" % self.form.value
         return self.form.value
 
     @property
