@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 from unittest import mock
+from urllib.parse import quote
+
+import pytest
 
 from hraft.kv.commands import Set, SetMany
 from hraft.web.store import browse
+from tests.support.users_doubles import GuardedSite
 from tests.support.web_doubles import WireTestCase
 
 
@@ -51,3 +55,36 @@ class BrowseTests(WireTestCase):
             self.node.put(Set(b"x", b"\x80" * 9))
             [record] = self.answered(200, "GET", "/v1/browse?prefix=x")["kvs"]
             self.assertEqual(("gA==", 9), (record["value_base64"], record["value_bytes"]))
+
+
+def search_pages(site, query, who):
+    pages, after = [], ""
+    while not pages or pages[-1]["next"] is not None:
+        pages.append(site.ask("GET", f"/v1/browse?{query}{after}", who=who).json())
+        after = f"&after={quote(pages[-1]['next'] or '')}"
+    return pages
+
+
+@pytest.mark.parametrize("searched_count", [1, 2, 100])
+@pytest.mark.parametrize("limit", [1, 100])
+def test_a_search_finds_each_readable_match_once_in_any_case(monkeypatch, searched_count, limit):
+    monkeypatch.setattr(browse, "PAGE_KEYS_COUNT", searched_count)
+    site, matches = GuardedSite(), ["shared/ZÜRICH/", "web/b/Zürich/c", "web/zürich"]
+    site.node.put(SetMany(tuple((key.encode(), "zürich".encode()) for key in (*matches, "web/bern", "t/zürich"))))
+    for prefix, expected in (("", matches), ("web/b", matches[1:2])):
+        pages = search_pages(site, f"contains={quote('züR')}&limit={limit}&prefix={prefix}", "web")
+        assert expected == [record["key"] for page in pages for record in page["kvs"]]
+        assert max(len(page["kvs"]) for page in pages) <= min(limit, searched_count)
+
+
+@pytest.mark.parametrize("query", ["contains=", "contains=secret", "contains=a&prefix=s"])
+def test_the_pages_of_a_search_do_not_depend_on_unreadable_keys(monkeypatch, query):
+    monkeypatch.setattr(browse, "PAGE_KEYS_COUNT", 1)
+    site = GuardedSite()
+    before = search_pages(site, query, "web")
+    site.node.put(SetMany(tuple((key + b"secret-a", b"") for key in (b"", b"shared", b"shared0", b"web", b"z"))))
+    assert [{**page, "revision": mock.ANY} for page in before] == search_pages(site, query, "web")
+
+
+def test_a_search_in_an_unreadable_folder_is_refused():
+    assert 403 == GuardedSite().ask("GET", "/v1/browse?contains=a&prefix=other/", who="web").status
