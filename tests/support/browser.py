@@ -17,6 +17,8 @@ from tests.support.processes import PATIENCE_SECONDS
 from tests.support.requirements import require
 
 NAMES = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
+#: The browser logs failed requests. Without a leader or a node, they are not errors of the page.
+FAILED_REQUEST = "Failed to load resource"
 #: Screenshots of the tests; not under version control.
 OUTPUT = Path(__file__).resolve().parent.parent / ".output"
 
@@ -29,14 +31,15 @@ def browser_path() -> str:
 
 
 @contextmanager
-def chromium() -> Iterator[Any]:
+def chromium(*options: str) -> Iterator[Any]:
     """A Playwright browser."""
     require("playwright", find_spec("playwright"), 'pip install -e ".[integration]"')
     from playwright import sync_api as playwright
 
     path = browser_path()
     # The sandbox of Chromium does not work as root in a container, and the pages are our own.
-    options = ["--no-sandbox"] if os.geteuid() == 0 else []
+    if os.geteuid() == 0:
+        options += ("--no-sandbox",)
     with playwright.sync_playwright() as running:
         browser = running.chromium.launch(executable_path=path, args=options, timeout=1000 * PATIENCE_SECONDS)
         yield browser
@@ -46,7 +49,7 @@ def chromium() -> Iterator[Any]:
 class DashboardTab:
     """A browser tab with the dashboard of one node."""
 
-    def __init__(self, browser: Any, address: str, scheme: str = "http", **options: Any) -> None:
+    def __init__(self, browser: Any, address: str, scheme: str = "http", fragment: str = "", **options: Any) -> None:
         self.context = browser.new_context(**{"viewport": {"width": 1280, "height": 900}, **options})
         self.context.set_default_timeout(1000 * PATIENCE_SECONDS)
         self.page = self.context.new_page()
@@ -58,7 +61,7 @@ class DashboardTab:
         self.foreign: list[str] = []
         url = f"{scheme}://{address}/"
         self.page.on("request", lambda request: request.url.startswith(url) or self.foreign.append(request.url))
-        self.page.goto(url)
+        self.page.goto(url + fragment)
 
     def wait_for(self, selector: str, text: str) -> None:
         """Wait until the element contains the text. The page's policy forbids to evaluate a function repeatedly."""

@@ -18,6 +18,8 @@ class TcpProxy:
         #: The connections that their clients have not closed, and those of them whose data is dropped.
         self.open: set[socket.socket] = set()
         self.forgotten: set[socket.socket] = set()
+        #: The next request that begins with these bytes reaches the node, but its connection ends in place of the response.
+        self.fatal_request: bytes | None = None
         self._target_port: int | None = None
         self._listener: socket.socket | None = None
         self._awaited_count = 0
@@ -66,10 +68,16 @@ class TcpProxy:
                 node.connect(("127.0.0.1", target_port))
                 for each in (client, node):
                     each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            loses_response = False
             while True:
                 source = select.select([client] if client in self.forgotten else [client, node], [], [])[0][0]
                 if not (data := source.recv(65536)):
                     break
+                if source is node and loses_response:
+                    break
+                if self.fatal_request and data.startswith(self.fatal_request):
+                    self.fatal_request = None
+                    loses_response = True
                 self._has_gathered.wait(60)
                 if client not in self.forgotten:
                     (node if source is client else client).sendall(data)

@@ -17,7 +17,9 @@ from hraft.metrics import Histogram, estimated_quantile
 from hraft.node.events import ELECTION, EventHistory
 from hraft.node.members.member_status import MemberStatus
 from hraft.raft.types import Configuration
-from hraft.web.dashboard import FILES, LATENCY_SECONDS, Feed, MetricsSampler, Page
+from hraft.web.dashboard.feed import Feed, Page
+from hraft.web.dashboard.files import FILES
+from hraft.web.dashboard.sampler import LATENCY_SECONDS, MetricsSampler
 from hraft.web.guard import Guard, Hosts
 from tests.support.watch_doubles import put
 from tests.support.web_doubles import Client, FakeNode, SiteHarness, WireTestCase, get

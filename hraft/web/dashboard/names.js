@@ -50,3 +50,9 @@ export function shownKey(name) {
   // accent looks the same as the precomposed letter.
   return text.replace(/./gu, (one) => (/\p{M}/u.test(one) || one !== one.normalize() ? escaped(one) : one));
 }
+
+// Return who holds a lock. The locks of other clients than hraft's have at most a description.
+export function holderName({ host, user, description }) {
+  if (host) return `${visible(user)} on ${visible(host)}`;
+  return visible(description) || 'unknown client';
+}

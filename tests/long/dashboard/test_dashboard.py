@@ -9,24 +9,14 @@ import json
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
 from typing import Any
 from urllib.parse import quote
 
 import pytest
 
-from tests.support.browser import DashboardTab, chromium
+from tests.support.browser import FAILED_REQUEST, DashboardTab
 from tests.support.dashboard_steps import EVIL, open_key, stored, try_keys
 from tests.support.processes import PATIENT, ProcessCluster, wait_until
-
-#: The browser logs failed requests. Without a leader or a node, they are not errors of the page.
-FAILED_REQUEST = "Failed to load resource"
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Any]:
-    with chromium() as started:
-        yield started
 
 
 @pytest.mark.scenario("O22")
@@ -49,6 +39,7 @@ def test_o22_the_page_and_its_keys(cluster: ProcessCluster, browser: Any) -> Non
     phone.picture("phone-dark")
     assert 360 == phone.page.evaluate("document.documentElement.scrollWidth")
     assert "rgb(18, 24, 30)" == phone.page.evaluate("getComputedStyle(document.body).backgroundColor")
+    phone.page.click("#to-keys")
     phone.page.click("#new-key")
     phone.picture("phone-dialog", whole=False)
     assert 360 == phone.page.evaluate("document.documentElement.scrollWidth")
@@ -79,11 +70,12 @@ def test_o22_what_is_seen_is_what_is_stored(cluster: ProcessCluster, browser: An
         node.ask("PUT", f"/v1/kv/{quote(key)}", b"1")
     looker = DashboardTab(browser, node.http_address)
     page = looker.page
+    page.click("#to-keys")
     looker.wait_for("#keys-note", f"{len(LOOKALIKES)} keys")
     assert sorted(LOOKALIKES.values()) == sorted(page.locator("#key-list button").all_text_contents())
     looker.picture("lookalikes")
     page.click("#key-list button:text-is('abc\\\\u202egpj.exe')")
-    assert r"abc\u202egpj.exe" == looker.text("#value-title") == page.input_value("#value-key")
+    assert r"abc\u202egpj.exe" == looker.text("#value-title")
     page.keyboard.press("Escape")
 
     for folder in ("n\nl/deep/", "\udcff/deep/"):
@@ -104,8 +96,7 @@ def test_o22_what_is_seen_is_what_is_stored(cluster: ProcessCluster, browser: An
         page.click("#value-save")
         page.wait_for_selector("#value", state="hidden")
         assert "a\r\nb\nnew\rd" == node.ask("GET", f"/v1/kv/{folder}%2Fdeep%2Fx").json()["value"]
-        page.click("#up")
-        page.click("#up")
+        page.click("#breadcrumbs a")
         looker.wait_for("#key-list", "plain")
     assert ([], []) == (looker.complaints, looker.foreign)
 
@@ -126,7 +117,7 @@ def test_o22_locks_and_leases(cluster: ProcessCluster, browser: Any) -> None:
     looker.picture("locks")
     looker.page.click("#lock-list button")
     assert stored(cluster, f"jobs%2Flock-{lease:016x}") is not None
-    looker.page.click("#lock-list button")
+    looker.page.click("#question-yes")
     looker.wait_for("#locks-note", "No client holds a lock")
     assert stored(cluster, f"jobs%2Flock-{lease:016x}") is None
     looker.page.click("#to-overview")
@@ -147,8 +138,8 @@ def test_o22_a_lock_with_several_holders(cluster: ProcessCluster, browser: Any) 
     looker.wait_for("#lock-list", "ada on web3")
     assert ["jobs limit 3"] * 3 == looker.page.locator("#lock-list th").all_text_contents()
     looker.picture("semaphore")
-    for _ in range(2):
-        looker.page.click("#lock-list button[aria-label*=web2]")
+    looker.page.click("#lock-list button[aria-label*=web2]")
+    looker.page.click("#question-yes")
     looker.wait_for("#lock-list", "ada on web4")
     assert "web2" not in looker.page.inner_text("#lock-list")
     assert ([], []) == (looker.complaints, looker.foreign)
@@ -197,9 +188,11 @@ def test_o22_a_leader_is_killed(cluster: ProcessCluster, browser: Any) -> None:
     at_other.wait_for("#unreachable", "Only if a majority is lost forever, use hraft recover")
     assert at_other.page.get_attribute("#favicon", "href") == "dashboard/icon-bad.svg"
     at_other.picture("no-quorum")
+    at_other.page.click("#to-keys")
     open_key(at_other, "colour")
     at_other.wait_for_value("#value-text", "red")
     at_other.page.click("#value-close")
+    at_other.page.click("#to-overview")
     assert [] == at_other.foreign
     complaints = at_leader.complaints + at_other.complaints
     assert [] == [words for words in complaints if not words.startswith(FAILED_REQUEST)]
@@ -268,9 +261,11 @@ def test_a_browser_logs_in(cluster: ProcessCluster, browser: Any) -> None:
     looker = DashboardTab(browser, node.http_address, http_credentials={"username": "eve", "password": "correct horse"})
     looker.wait_for("#state", "Healthy")
     looker.wait_for("#user", "Logged in as eve (read)")
+    looker.page.click("#to-keys")
     looker.wait_for("#keys-note", "The store is empty")
     looker.page.wait_for_selector("#new-key", state="hidden")
     ada = DashboardTab(browser, node.http_address, http_credentials={"username": "ada", "password": "correct horse"})
+    ada.page.click("#to-keys")
     ada.page.click("#new-key")
     ada.page.fill("#value-key", "colour")
     ada.page.fill("#value-text", "red")
@@ -292,11 +287,11 @@ def test_a_browser_logs_in(cluster: ProcessCluster, browser: Any) -> None:
     looker.wait_for("#value-problem", "Nothing was changed")
     looker.picture("forbidden", whole=False)
     limited = DashboardTab(browser, node.http_address, http_credentials={"username": "web", "password": "correct horse"})
+    limited.page.click("#to-keys")
     limited.wait_for("#keys-note", "You have access to keys with these prefixes")
     limited.page.click("#key-list button:text-is('web/')")
     limited.wait_for("#keys-note", "0 keys with this prefix")
-    limited.page.fill("#prefix", "c")
-    limited.page.press("#prefix", "Enter")
+    limited.page.evaluate("location.hash = 'prefix=c'")
     limited.wait_for("#keys-note", "permission denied")
     assert "" == limited.text("#key-list")
     limited.wait_for("#user", "Logged in as web (read, some keys)")
@@ -316,6 +311,7 @@ def test_folders_and_keys_have_addresses_that_work_as_links_and_with_the_back_bu
     for number, name in enumerate([b"<img src=x onerror=alert(1)>&key=%41 +#", b"\xff\n"]):
         node.ask("PUT", f"/v1/kv/web/{quote(name, safe='')}", b"x" * (number + 2))
     sender = DashboardTab(browser, node.http_address)
+    sender.page.click("#to-keys")
     sender.page.click("#key-list button:text-is('web/')")
     sender.wait_for("#keys-note", "2 keys with this prefix")
     assert sender.page.url.endswith("/#prefix=web/")
@@ -340,13 +336,14 @@ def test_broken_json_replaces_a_json_object_only_after_a_confirmation(cluster, b
     [node] = cluster.start(1)
     node.ask("PUT", "/v1/kv/db", b'{"host": "db1"}')
     tab = DashboardTab(browser, node.http_address)
-    answers = ["dismiss", "accept"]
-    tab.page.on("dialog", lambda dialog: getattr(dialog, answers.pop(0))())
+    answers = ["#question-no", "#question-yes"]
+    tab.page.click("#to-keys")
     tab.page.click("#key-list button")
     tab.wait_for("#value-about", "version 1")
     for host in ("db2", "db3"):
         tab.page.fill("#value-text", f'{{"host": "{host}",}}')
         tab.page.click("#value-save")
+        tab.page.click(answers.pop(0))
     tab.wait_for("#key-list", "db3")
     assert ([], 2) == (answers, node.ask("GET", "/v1/kv/db").json()["version"])
 

@@ -10,36 +10,17 @@ import sys
 import pytest
 
 from hraft.client.checkpoints import is_checkpoint
-from tests.support.browser import DashboardTab, chromium
-from tests.support.dashboard_steps import EVIL, stored
+from tests.support.browser import DashboardTab
+from tests.support.dashboard_steps import EVIL, put, stored
 
 RESTORE = "#value-history button:text-is('Restore')"
 LATEST_CHANGES = "#folder-history > summary"
 
 
-@pytest.fixture(scope="module")
-def browser():
-    with chromium() as started:
-        yield started
-
-
 @pytest.fixture
-def node(cluster):
-    return cluster.start(1)[0]
-
-
-@pytest.fixture
-def tab(browser, node):
-    tab = DashboardTab(browser, node.http_address)
-    tab.wait_for("#state", "Healthy")
+def tab(tab):
     yield tab
-    tab.context.close()
     assert [] == tab.complaints
-
-
-def put(node, key, *values):
-    for value in values:
-        node.ask("PUT", f"/v1/kv/{key}", value)
 
 
 def open_history(tab, key):
@@ -67,12 +48,11 @@ def test_a_restored_value_is_saved_byte_for_byte(node, tab):
 def test_restoring_overwrites_neither_unsaved_edits_nor_a_concurrent_change(cluster, node, tab):
     put(node, "colour", b"red", b"green")
     open_history(tab, "colour")
-    answers = ["dismiss", "accept"]
-    tab.page.on("dialog", lambda dialog: getattr(dialog, answers.pop(0))())
     tab.page.fill("#value-text", "typed")
-    for expected in ("typed", "red"):
+    for answer, expected in (("no", "typed"), ("yes", "red")):
         tab.page.click(RESTORE)
-        assert expected == tab.page.input_value("#value-text")
+        tab.page.click(f"#question-{answer}")
+        tab.wait_for_value("#value-text", expected)
     assert "green" == stored(cluster, "colour")
     put(node, "colour", b"blue")
     tab.page.click("#value-save")
@@ -163,6 +143,7 @@ def test_a_limited_reader_sees_the_author_and_the_difference_but_cannot_restore(
     login = {"username": "web", "password": "correct horse"}
     reader = DashboardTab(browser, node.http_address, http_credentials=login, viewport={"width": 360, "height": 740})
     reader.wait_for("#user", "some keys")
+    reader.page.click("#to-keys")
     reader.page.click(LATEST_CHANGES)
     reader.wait_for("#folder-history", "Open one of your prefixes")
     reader.page.click("#key-list button")

@@ -1,0 +1,103 @@
+"""The dashboard's search, and its lists of flags and jobs."""
+
+import pytest
+
+from hraft.web.store.sizes import PAGE_KEYS_COUNT
+from tests.support.browser import DashboardTab
+from tests.support.dashboard_steps import EVIL, hold_lock, listed, put, search
+
+
+def rows_of_jobs(tab):
+    return [row.split("\t") for row in tab.page.locator("#job-list tr").all_inner_texts()]
+
+
+@pytest.mark.parametrize("width", [1366, 390])
+def test_a_link_to_a_folder_shows_its_keys_on_the_first_screen(browser, node, width):
+    put(node, "web/settings/db", b"1")
+    tab = DashboardTab(browser, node.http_address, fragment="#prefix=web/settings/", viewport={"width": width, "height": 768})
+    assert tab.page.wait_for_selector("#key-list button:text-is('db')").bounding_box()["y"] < 400
+    assert width == tab.page.evaluate("document.documentElement.scrollWidth")
+    assert ["All keys", "web/", "settings/"] == tab.page.locator("#breadcrumbs a").all_text_contents()
+
+
+@pytest.mark.parametrize("link", ["#to-keys", "#to-locks"])
+def test_the_state_gets_a_card_only_if_something_is_wrong(node, tab, link):
+    tab.page.click(link)
+    tab.page.wait_for_selector("#brief-state.good")
+    assert tab.page.is_hidden("#cluster")
+    node.kill()
+    tab.page.wait_for_selector("#disconnected")
+    assert tab.page.is_hidden("#brief-state")
+
+
+def test_a_search_covers_the_open_folder_and_offers_all_folders(node, tab):
+    node.ask("POST", "/key", {f"shop/a/{EVIL}": EVIL, f"web/b/{EVIL}": "", "web/other": EVIL})
+    tab.page.click("#key-list button:text-is('web/')")
+    search(tab, EVIL.upper())
+    tab.wait_for("#keys-note", "1 match among 2 keys")
+    assert [f"b/{EVIL}"] == listed(tab)
+    tab.page.click("#search-all")
+    tab.page.reload()
+    tab.wait_for("#keys-note", "2 matches among 3 keys")
+    assert [f"shop/a/{EVIL}", f"web/b/{EVIL}"] == listed(tab)
+
+
+def test_the_flags_of_all_folders_are_listed_and_follow_changes(node, tab):
+    node.ask("POST", "/key", {"shop/flags/a": "on", "web/flags/b": "10%", "web/settings/c": "on"})
+    tab.page.click("#key-list button:text-is('web/')")
+    tab.page.click("#find-flags")
+    tab.wait_for("#keys-note", "2 matches")
+    assert ["shop/flags/a", "web/flags/b"] == listed(tab)
+    put(node, "web/flags/b", b"25%")
+    tab.wait_for("#key-list", "25%")
+
+
+def test_a_long_search_shows_its_progress_and_is_not_repeated(node, tab):
+    for start in range(0, 2 * PAGE_KEYS_COUNT, 1000):
+        node.ask("POST", "/key", {f"k/{number:06}": "" for number in range(start, start + 1000)})
+    put(node, "z/needle", b"")
+    progress = []
+
+    def note_progress(route):
+        progress.append(tab.text("#keys-note"))
+        route.continue_()
+
+    tab.page.route("**/v1/browse?*contains=*", note_progress)
+    search(tab, "needle")
+    tab.wait_for("#keys-note", "1 match among 20,001 keys, as of")
+    for count in ("20,002", "20,003"):
+        put(node, count, b"")
+        tab.wait_for("#keys-count", count)
+    assert ["Searching…", "Searching… 49 %", "Searching… 99 %"] == progress
+
+
+def test_jobs_are_listed_with_their_period_and_their_holder(node, tab):
+    node.ask("POST", "/key", {f"{EVIL}/once": "2027-01-02", "backup/once": "release-4", "retry/once": "true"})
+    hold_lock(node, "backup/once")
+    hold_lock(node, "new/once")
+    tab.page.click("#to-locks")
+    tab.wait_for("#jobs-note", "A failed run leaves no record")
+    tab.wait_for("#lock-list", "running job")
+    holder = f"ada on {EVIL}"
+    assert [[EVIL, "2027-01-02", "no"], ["backup", "release-4", holder], ["new", "none", holder]] == rows_of_jobs(tab)
+    tab.page.click("#job-list a:text-is('backup')")
+    tab.wait_for_value("#value-text", "release-4")
+
+
+def test_a_job_beyond_the_listed_locks_is_not_called_idle(node, tab):
+    put(node, "z/once", b"release-1")
+    for name in (*range(200), "z/once"):
+        hold_lock(node, name)
+    tab.page.click("#to-locks")
+    tab.wait_for("#locks-note", "The first 200 of 201")
+    tab.wait_for("#jobs-note", "1 job")
+    assert [["z", "release-1", "unknown"]] == rows_of_jobs(tab)
+
+
+def test_all_of_many_jobs_can_be_listed(node, tab):
+    node.ask("POST", "/key", {f"{number}/once": "release-1" for number in range(350)})
+    tab.page.click("#to-locks")
+    tab.wait_for("#jobs-note", "The first 200 jobs")
+    tab.page.click("#jobs-more")
+    tab.wait_for("#jobs-note", "350 jobs")
+    assert 350 == len(rows_of_jobs(tab))
