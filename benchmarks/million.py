@@ -8,6 +8,8 @@
 
 During each load, a probe sends a request to the leader every few milliseconds. Its longest response time is an upper limit for
 the time that the reactor was blocked. On a busy machine it includes the time of other processes.
+
+`python -m benchmarks search` measures the dashboard's search in such a cluster.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from typing import NamedTuple
 
 from benchmarks.load import Figure, wrk
 from benchmarks.processes import cpu_seconds, disk_mib, resident_mib
+from tests.support.browser import DashboardTab, chromium
 from tests.support.processes import Node, ProcessCluster, wait_until
 
 #: Time limit in seconds for one step on a slow machine.
@@ -72,6 +75,25 @@ def million(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
         _catch_up(cluster, empty, last_key, arguments)
     finally:
         empty.close()
+
+
+def search(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
+    """Search all key names in the dashboard. Print how long that takes, and the longest response time of the probe."""
+    cluster.start(arguments.nodes, *_FEW_SNAPSHOTS)
+    _fill(cluster, cluster.leader(), arguments.keys, arguments.value_bytes)
+    wait_until(lambda: not any(map(_is_writing, cluster.nodes)), "the snapshots are written", PATIENCE_SECONDS)
+    node = cluster.followers()[0] if arguments.nodes > 1 else cluster.leader()
+    with chromium() as browser:
+        page = DashboardTab(browser, node.http_address, fragment="#keys").page
+        for number in range(1, arguments.rounds + 1):
+            key = _key(arguments.keys - number)
+            page.fill("#search", key)
+            with _probing(node) as answers_ms:
+                began = time.monotonic()
+                page.press("#search", "Enter")
+                page.wait_for_selector(f"#key-list:has-text('{key}')")
+                seconds = time.monotonic() - began
+            print(f"search {number}: {seconds:.1f} s, slowest probe {max(answers_ms, default=0.0):.0f} ms", flush=True)
 
 
 def _is_ready(node: Node) -> bool:
