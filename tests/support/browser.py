@@ -31,15 +31,14 @@ def browser_path() -> str:
 
 
 @contextmanager
-def chromium(*options: str) -> Iterator[Any]:
+def chromium() -> Iterator[Any]:
     """A Playwright browser."""
     require("playwright", find_spec("playwright"), 'pip install -e ".[integration]"')
     from playwright import sync_api as playwright
 
     path = browser_path()
     # The sandbox of Chromium does not work as root in a container, and the pages are our own.
-    if os.geteuid() == 0:
-        options += ("--no-sandbox",)
+    options = ["--no-sandbox"] if os.geteuid() == 0 else []
     with playwright.sync_playwright() as running:
         browser = running.chromium.launch(executable_path=path, args=options, timeout=1000 * PATIENCE_SECONDS)
         yield browser

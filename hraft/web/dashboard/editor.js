@@ -42,6 +42,9 @@ export class Editor {
     else if (!byId('value-raw').hidden) textarea.focus();
     else if (byId('flag-percentage').value) byId('flag-percentage').select();
     else (byId('flag').querySelector(':checked') ?? byId('flag').elements[0]).focus();
+    // Show a long value from its start.
+    if (textarea.scrollHeight > textarea.clientHeight) textarea.setSelectionRange(0, 0);
+    textarea.scrollTop = 0;
   }
 
   get text() {

@@ -7,6 +7,7 @@ import { holderName, shownKey, visible } from './names.js';
 import { browse } from './requests.js';
 
 const PAGE_COUNT = 200;
+const LIMITS = 'A time is the start of the period, not of the run. A failed run leaves no record, so a job that has never succeeded is listed only while it runs.';
 
 export class Jobs {
   constructor() {
@@ -16,6 +17,7 @@ export class Jobs {
     // Both maps have the key `JOB/once`. Each may lack some jobs, unless `hasAllPeriods` or `hasAllHolders` is true.
     this.periods = new Map();
     this.holders = new Map();
+    byId('to-jobs').addEventListener('click', () => byId('jobs').focus());
     byId('jobs-refresh').addEventListener('click', () => this.load());
     byId('jobs-more').addEventListener('click', () => {
       this.wantedCount *= 2;
@@ -57,7 +59,7 @@ export class Jobs {
     byId('jobs-more').hidden = !next;
     const count = `${next ? 'The first ' : ''}${countOf(checkpoints.length, 'job', 'jobs')} with a completed period`;
     const time = this.isCostly ? `, as of ${timeOf(new Date())}` : '';
-    say(byId('jobs-note'), `${count}${time}. A failed run leaves no record, so a job that has never succeeded is listed only while it runs.`);
+    say(byId('jobs-note'), `${count}${time}. ${LIMITS}`);
     this.show();
   }
 
@@ -79,7 +81,8 @@ export class Jobs {
     const running = cell('Running now');
     const update = (key) => {
       const job = key.replace(JOB_SUFFIX, '');
-      link.href = fragmentOf({ name: { key: `${job}/` } }, this.periods.has(key) ? { key } : null);
+      if (this.periods.has(key)) link.href = fragmentOf({ name: { key: `${job}/` } }, { key });
+      else link.removeAttribute('href');
       say(link, shownKey({ key: job }));
       if (this.periods.has(key)) say(period, visible(this.periods.get(key)));
       else say(period, this.hasAllPeriods ? 'none' : 'unknown');

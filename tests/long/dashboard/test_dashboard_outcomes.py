@@ -95,6 +95,34 @@ def test_a_refusal_is_certain_only_before_the_first_uncertain_attempt(node, tab,
         tab.wait_for("#failures" if action == "take away" else "#value-problem", f"{detail}. {expected}")
 
 
+@pytest.mark.parametrize("action", ["save", "take away"])
+@pytest.mark.parametrize("is_readable", [True, False])
+def test_the_refusal_of_a_second_copy_does_not_deny_the_first(node, tab, action, is_readable):
+    def execute_and_refuse(route):
+        assert route.fetch().json()["succeeded"]
+        if not is_readable:
+            node.kill()
+        route.fulfill(status=503, json={"detail": "no leader", "outcome": "not done"})
+
+    change, _, _ = prepare(tab, node, action)
+    tab.page.route("**/v1/txn", execute_and_refuse)
+    change()
+    if is_readable:
+        tab.wait_for("#status", "✓")
+    else:
+        tab.wait_for("body", UNKNOWN)
+
+
+def test_a_cluster_without_a_leader_has_certainly_changed_nothing(cluster, browser):
+    leader, follower = cluster.start(2)
+    tab = DashboardTab(browser, follower.http_address)
+    change, _, _ = prepare(tab, follower, "save")
+    leader.kill()
+    tab.wait_for("#state", "No leader")
+    change()
+    tab.wait_for("#value-problem", UNCHANGED)
+
+
 def test_a_save_that_has_timed_out_happens_at_most_once(node, tab):
     change, _, _ = prepare(tab, node, "save")
     node.send_signal(signal.SIGSTOP)
