@@ -26,7 +26,6 @@ from typing import NamedTuple
 
 from benchmarks.load import Figure, wrk
 from benchmarks.processes import cpu_seconds, disk_mib, resident_mib
-from tests.support.browser import DashboardTab, chromium
 from tests.support.processes import Node, ProcessCluster, wait_until
 
 #: Time limit in seconds for one step on a slow machine.
@@ -79,6 +78,8 @@ def million(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
 
 def search(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
     """Search all key names in the dashboard. Print how long that takes, and the longest response time of the probe."""
+    from tests.support.browser import DashboardTab, chromium  # The other commands do not need pytest.
+
     cluster.start(arguments.nodes, *_FEW_SNAPSHOTS)
     _fill(cluster, cluster.leader(), arguments.keys, arguments.value_bytes)
     wait_until(lambda: not any(map(_is_writing, cluster.nodes)), "the snapshots are written", PATIENCE_SECONDS)
