@@ -79,6 +79,10 @@ def test_readme_with_curl(cluster: ProcessCluster) -> None:
             nodes[0].kill()
         wait_until(partial(prints, command, shown), command)  # A person is slower than the followers.
     wait_until(lambda: any("its vote for term" in node.log() for node in nodes), "a vote is logged")
+    [endpoints] = localised(re.search(r"export HRAFT_ENDPOINTS=(.*)", text)[1])
+    environment = {**cluster.environment, "HRAFT_ENDPOINTS": endpoints}
+    printed = subprocess.check_output([sys.executable, "-c", PROGRAM], env=environment, text=True, timeout=PATIENCE_SECONDS)
+    assert "50 rows\n" == printed, "the program works without node0"
 
 
 @needs_program("curl")
