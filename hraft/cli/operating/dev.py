@@ -51,6 +51,7 @@ def _run(directory: Path | None) -> None:
         if signal.getsignal(number) == signal.SIG_DFL:  # Ignored signals stay ignored, as `nohup` requires.
             signal.signal(number, _exit)
     allow_reading_in_background()
+    is_temporary = directory is None
     with ExitStack() as stack:
         if directory is None:
             directory = Path(stack.enter_context(TemporaryDirectory(prefix="hraft-dev-")))
@@ -60,7 +61,7 @@ def _run(directory: Path | None) -> None:
         stack.callback(_stop, nodes)
         try:
             _start(nodes)
-            _explain(nodes)
+            _explain(nodes, is_temporary)
             _watch(nodes)
         except KeyboardInterrupt:
             click.echo("\nStopping all nodes.")
@@ -88,6 +89,8 @@ def _create_nodes(directory: Path, stack: ExitStack) -> list[NodeProcess]:
         [stack.enter_context(_reserve_port(first + number)).getsockname()[1] for number in range(NODES_COUNT)]
         for first in (FIRST_HTTP_PORT, FIRST_RAFT_PORT)
     )
+    if http_ports[0] != FIRST_HTTP_PORT:
+        click.echo(f"Port {FIRST_HTTP_PORT} is in use, so clients need the endpoints below to reach this cluster.", err=True)
     nodes = []
     for number, (http_port, raft_port) in enumerate(zip(http_ports, raft_ports, strict=True)):
         data = directory / f"node{number}"
@@ -125,10 +128,13 @@ def _start(nodes: list[NodeProcess]) -> None:
         node.wait_until_started()
 
 
-def _explain(nodes: list[NodeProcess]) -> None:
+def _explain(nodes: list[NodeProcess], is_temporary: bool) -> None:
     click.echo()
     for node in nodes:
         click.echo(f"  {node.directory.name}  {node.url}  (process {node.pid})")
+    click.echo("\nFor the dashboard, open one of these addresses in a browser.")
+    if is_temporary:
+        click.echo("The data is deleted when this command ends; `hraft dev DIR` keeps its data.")
     activation, hraft = _how_to_call()
     commands = shell.sequence(f"{hraft} put greeting hello", f"{hraft} get greeting", f"{hraft} status")
     click.echo(

@@ -1,0 +1,39 @@
+"""A mistaken command line ends with the next step."""
+
+import json
+
+import pytest
+
+from tests.cli.cli_doubles import DoubleClient, run
+
+
+@pytest.mark.parametrize(
+    "line, advice",
+    [
+        ("help", "`hraft --help`"),
+        ("help put", "`hraft COMMAND --help`"),
+        ("start", "`hraft dev`"),
+        ("up", "`hraft serve DIR`"),
+        ("put motto hello world", "quotes"),
+        ("set motto hello wide world", "quotes"),
+        ("get web/settings/", "hraft ls web/settings/"),
+        ("get web/*", "hraft ls web/"),
+    ],
+)
+def test_a_slip_gets_its_next_step(line, advice):
+    assert advice in run(DoubleClient(get=None), *line.split())[0].stderr
+
+
+@pytest.mark.parametrize("line, code", [("help", 2), ("put a b c", 2), ("get web/", 1)])
+def test_advice_keeps_the_exit_code(line, code):
+    assert code == run(DoubleClient(get=None), *line.split())[0].exit_code
+
+
+@pytest.mark.parametrize("line, advice", [("get web", "hraft ls"), ("version now", "quotes"), ("get a b", "quotes")])
+def test_other_mistakes_get_no_wrong_advice(line, advice):
+    assert advice not in run(DoubleClient(get=None), *line.split())[0].stderr
+
+
+def test_a_missing_key_has_no_hint_in_json():
+    result, _ = run(DoubleClient(get=None), "get", "web/", is_json=True)
+    assert "key web/ does not exist (key_not_found)" == json.loads(result.stderr)["detail"]
