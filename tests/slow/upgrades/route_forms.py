@@ -59,6 +59,7 @@ _KEYS = {
     "list a page": _get("/v1/kv?start=a&end=z&after=a&limit=1"),
     "count at a revision": _get("/v1/kv?count_only&revision=<r+1>"),
     "browse": _get(f"/v1/browse?prefix=&after=a&limit=2&{_STALE}"),
+    "search": _get("/v1/browse?contains=A"),
     "sizes": _get(f"/v1/sizes?prefix=&after=a&{_STALE}"),
     "watch a key": _get("/v1/watch?key=a&since=<r+0>&prev&level=stale", _LINES, lines_count=2),
     "watch a prefix": _get("/v1/watch?prefix=a", {**_LINES, "Last-Event-ID": "<r+0>"}, lines_count=3),
