@@ -16,6 +16,8 @@ from tests.cli.cli_doubles import DoubleClient, run
         ("up", "`hraft serve DIR`"),
         ("put motto hello world", "quotes"),
         ("set motto hello wide world", "quotes"),
+        ("put session abc EX 60", "--ttl"),
+        ("keys web/*", "`hraft ls PREFIX`"),
         ("get web/settings/", "hraft ls web/settings/"),
         ("get web/*", "hraft ls web/"),
     ],
