@@ -21,16 +21,21 @@ def pause_reason(address: str) -> str:
     )
 
 
-def foreign_dial_message(dialler: str, is_paused: bool, has_directory: bool) -> str:
+def foreign_dial_message(dialler: str, is_paused: bool) -> str:
     """Return the message of a sole member that another cluster dials by its name. Unauthenticated clients can read this text."""
     effect = "so this node serves no clients" if is_paused else "but this node keeps serving, because clients have written to it"
+    return f"node {dialler} expects this node to be a member of another cluster, {effect}"
+
+
+def foreign_dial_advice(is_paused: bool, has_directory: bool, may_be_used: bool) -> str:
+    """Return the advice that follows `foreign_dial_message`."""
     if not is_paused:
         last_step = ""
     elif has_directory:
         last_step = f", delete {PAUSED_NAME} in this node's data directory, and restart this node"
     else:
         last_step = ", and restart this node"
-    return f"node {dialler} expects this node to be a member of another cluster, {effect}. {ways_out_of_lost_data(last_step)}"
+    return ways_out_of_lost_data(last_step, may_be_used)
 
 
 def consequence(own: ClusterClaim, other: ClusterClaim, is_paused: bool) -> str:
