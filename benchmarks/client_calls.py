@@ -321,7 +321,7 @@ async def _connected(job: Job) -> Hraft:
 
 
 async def _begin(job: Job, tasks: list[object]) -> None:
-    """Start the tasks of a job. Counters and locks are for several programs, so each task has a client of its own."""
+    """Start the tasks of a job. Tasks that share one counter or lock stand for several programs, so each has its own client."""
     shared, key = await _connected(job), job.name.encode()
     sums: set[int] = set()
     holders: list[int] = []
@@ -341,6 +341,9 @@ async def _begin(job: Job, tasks: list[object]) -> None:
                 holders.append(number)
                 assert holders == [number], "two clients hold the lock"
                 holders.clear()
+        elif job.call == "locks":
+            async with client.lock(b"%b-lock-%d" % (key, number)):
+                pass
         elif job.call == "watch":
             delivered = countdown.begin(job.count)
             await client.put(key)

@@ -16,7 +16,16 @@ from benchmarks.client_calls import LISTED_COUNT, LISTED_PREFIX, VALUE, Job, Rat
 from benchmarks.systems import ROOT, Consul, Etcd, Hraft, HraftV3, System
 
 #: How many tasks make each call at a time. For a watch, it is the number of watches that each write must reach.
-COUNTS = {"put": (1, 64), "get": (1, 64), "increment": (1, 64), "lock": (1, 10, 64), "watch": (1, 64), "list": (1,)}
+#: With "lock", all tasks compete for one lock. With "locks", each task has its own lock.
+COUNTS = {
+    "put": (1, 64),
+    "get": (1, 64),
+    "increment": (1, 64),
+    "lock": (1, 10, 64),
+    "locks": (64,),
+    "watch": (1, 64),
+    "list": (1,),
+}
 _OWN_CLIENTS = ("AsyncioClient", "BlockingClient", "TwistedClient")
 _CONSUL_CLIENTS = {"put": ("py-consul",), "get": ("py-consul",), "lock": ("py-consul", "py-consul-one-session")}
 BEST = "etcd's best client"

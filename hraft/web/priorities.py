@@ -16,7 +16,7 @@ NOT_A_PROBE: Final = rb"(?!(?is:.{0,1000}\npriority: u=7))"
 
 PATTERNS: Final = Patterns(
     renewals=(
-        # Matches a request that renews or revokes a lease, and a batch of renewals, which has `Priority: u=0`.
+        # Matches a request that renews or revokes a lease, and a batch of such requests, which has `Priority: u=0`.
         rb"(?:POST|DELETE) /v1/(?:leases/\d|batch (?is:.{0,1000}\npriority: u=0))",
     ),
     guests=(

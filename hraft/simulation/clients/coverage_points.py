@@ -20,6 +20,8 @@ NAMES = (
     "a write got through with stale names",
     "a program has transferred the leadership",
     "a call has travelled in a batch",
+    "a lock was joined in a batch",
+    "a lease was revoked in a batch",
     "a write in a batch was redirected",
     "the response to a batch was lost",
     "a node has refused a batch",

@@ -161,14 +161,14 @@ class Program:
         self.world.marks["a call got past a failing proxy to a busy node"] += call.has_met_failing_proxy and is_busy
         return response
 
-    async def _counted_batch_attempt(self, *arguments: Any) -> Response | None:
+    async def _counted_batch_attempt(self, caller: object, kind: Any, *arguments: Any) -> Response | None:
         """Try to send an attempt as part of a batch, and if it is sent, add it to the request count of the current call.
 
         `_Driver.send` cannot attribute the attempt to the call, because a different task sends the batch.
         """
         call, marks = self._driver.calls[asyncio.current_task()], self.world.marks
         try:
-            response = await self._together(*arguments)
+            response = await self._together(caller, kind, *arguments)
         except ResponseLost:
             call.requests_count += 1
             call.has_lost_response = True
@@ -177,6 +177,9 @@ class Program:
         if response is not None:
             call.requests_count += 1
             marks["a call has travelled in a batch"] += 1
+            _, _, category, *_ = kind
+            marks["a lock was joined in a batch"] += category == "join"
+            marks["a lease was revoked in a batch"] += category == "revocation"
             marks["a write in a batch was redirected"] += response.status == 307
         return response
 

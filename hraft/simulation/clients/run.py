@@ -31,6 +31,7 @@ _JOBS: dict[str, Callable[[Program, Random], Awaitable[None]]] = {
     "operate": jobs.operate,
     "lease": recipe_jobs.lease,
     "lock": recipe_jobs.lock,
+    "many_locks": recipe_jobs.many_locks,
     "semaphore": recipe_jobs.semaphore,
     "wide_semaphore": recipe_jobs.wide_semaphore,
     "elect": recipe_jobs.elect,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import http.client
 import os
 import socket
@@ -13,11 +14,12 @@ from contextlib import ExitStack, closing, suppress
 
 import pytest
 
-from hraft import limits
+from hraft import AsyncioClient, Credentials, limits
 from hraft.auth.users import edit_users, hash_token
 from hraft.kv.users import User
 from hraft.storage.log import SEGMENT_BYTES
 from tests.support import certificates
+from tests.support.client_threads import in_thread
 from tests.support.processes import PATIENCE_SECONDS, Node, ProcessCluster, wait_until
 from tests.support.requirements import needs
 from tests.support.web_doubles import get
@@ -108,6 +110,28 @@ def test_an_admin_removes_the_user_who_has_filled_a_node(filled: Filled) -> None
     done = subprocess.run([*hraft, "users", "remove", "greedy"], env=node.cluster.environment, capture_output=True, text=True)
     assert (done.returncode, done.stderr) == (0, "")
     wait_until(filled.is_written, "the watches of the user have ended")
+
+
+@in_thread
+def test_concurrent_locks_are_released_at_the_connection_limit(filled: Filled) -> None:
+    def is_full() -> bool:
+        return filled.connect(get("/v1/kv/a", f"Authorization: {ADMIN['Authorization']}")).recv(12) == b"HTTP/1.1 503"
+
+    def keys_count() -> int:
+        return filled.node.ask("GET", "/v1/status", headers=ADMIN).json()["keys_count"]
+
+    async def main() -> None:
+        cacert = certificates.ca() if filled.tls_options else None
+        async with AsyncioClient(filled.url, cacert=cacert, credentials=Credentials.of_token("of-admin")) as client:
+            locks = [client.lock(f"order/{number}", ttl_seconds=600) for number in range(20)]
+            await asyncio.gather(*(lock.acquire() for lock in locks))
+            assert 20 == keys_count()
+            client._caller.driver.close_idle_connections()
+            await asyncio.to_thread(wait_until, is_full, "the node is full")
+            await asyncio.gather(*(lock.release() for lock in locks))
+            assert 0 == keys_count()
+
+    asyncio.run(main())
 
 
 def test_refused_clients_are_not_reset_when_their_files_are_needed(cluster: ProcessCluster) -> None:
