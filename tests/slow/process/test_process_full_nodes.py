@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 
 import pytest
 
@@ -120,6 +121,11 @@ def test_concurrent_locks_are_released_at_the_connection_limit(filled: Filled) -
     def keys_count() -> int:
         return filled.node.ask("GET", "/v1/status", headers=ADMIN).json()["keys_count"]
 
+    async def record_status(exchange, *arguments):
+        response = await exchange(*arguments)
+        statuses.append(response.status)
+        return response
+
     async def main() -> None:
         cacert = certificates.ca() if filled.tls_options else None
         async with AsyncioClient(filled.url, cacert=cacert, credentials=Credentials.of_token("of-admin")) as client:
@@ -128,9 +134,13 @@ def test_concurrent_locks_are_released_at_the_connection_limit(filled: Filled) -
             assert 20 == keys_count()
             client._caller.driver.close_idle_connections()
             await asyncio.to_thread(wait_until, is_full, "the node is full")
+            batches = client._caller.batches
+            batches._exchange = partial(record_status, batches._exchange)
             await asyncio.gather(*(lock.release() for lock in locks))
+            assert {200} == set(statuses), "no release has needed a retry"
             assert 0 == keys_count()
 
+    statuses = []
     asyncio.run(main())
 
 
