@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-#: A commit runs all cases of these tests, because they cover disk faults and the data of earlier releases.
+#: A commit runs all cases of these tests, because they cover disk faults, split brain and the data of earlier releases.
 ALL_CASES = (
     "tests/storage/",
     "tests/node/test_capacity.py",
@@ -14,6 +14,7 @@ ALL_CASES = (
     "tests/slow/faults/",
     "tests/slow/simulation/checks/test_disk_check.py",
     "tests/slow/simulation/test_scenarios_disks.py",
+    "tests/slow/simulation/test_start_orders.py",
     "tests/slow/upgrades/test_data.py",
     "tests/slow/upgrades/test_exports_of_backups.py",
     "tests/slow/upgrades/test_store_releases.py",

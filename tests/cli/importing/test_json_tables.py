@@ -13,6 +13,8 @@ import pytest
 from pydantic import BaseModel, ConfigDict, field_validator, model_validator
 
 from hraft import limits
+from hraft.cli.importing.json_tables import replaced_keys_of, with_tables_at
+from hraft.cli.store.key_files.nested import String
 from hraft.client.mirrors.settings import SettingsReader
 from tests.cli.cli_doubles import run
 from tests.cli.store.import_doubles import Node
@@ -54,6 +56,15 @@ def test_the_keys_of_an_earlier_import_are_replaced_at_one_revision(node):
     assert "warning" not in result.stderr
     assert {"p/options": TABLE, "p/options/own": "stays"} == node.values("p/")
     assert "0 keys changed, 1 unchanged\n" == node.imports(FILE, *WITH_MODEL)[1]
+
+
+def test_a_table_replaces_the_key_of_its_inner_table():
+    """If an earlier import has stored the inner table, that key would override the JSON of the outer table."""
+    value = String(b"x")
+    value.path, value.root = ("a", "b", "c"), {"b": {"c": "x"}}
+    values = with_tables_at({b"p/a/b/c": value}, b"p/", [("a",), ("a", "b")])
+    assert {b"p/a": b'{"b":{"c":"x"}}'} == values
+    assert {b"p/a/b", b"p/a/b/c"} == replaced_keys_of(values)
 
 
 def test_the_hint_undoes_the_import(node):

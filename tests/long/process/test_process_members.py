@@ -111,6 +111,11 @@ def test_removed_node_logs_the_reason(cluster: ProcessCluster) -> None:
     remove(first, second.node_id)
     second.start()
     wait_until(lambda: second.status().get("removed_index"), "who was down meanwhile is told")
+    removed_index = third.status()["removed_index"]
+    for node in cluster.running():  # A running member could report the removal again.
+        node.kill()
+    third.start()
+    assert removed_index == wait_until(third.status, "it responds alone")["removed_index"]
     assert "Traceback" not in second.log() + third.log()
 
 

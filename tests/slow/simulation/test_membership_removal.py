@@ -68,8 +68,7 @@ class RemovalTests(SynchronousTestCase):
         self.cluster.run_until(lambda: self.node2.service.removal is not None, "it is told", 5.0)
 
     @pytest.mark.scenario("M12")
-    def test_a_removal_survives_a_restart(self) -> None:
-        """The removal is stored, so no other node has to repeat it."""
+    def test_a_node_that_starts_as_removed_refuses_reads(self) -> None:
         self.node2.crash()
         self.node2.start(removed_index=17)
         self.assertEqual(17, self.node2.service.removal.index)  # type: ignore[union-attr]

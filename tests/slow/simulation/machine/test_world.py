@@ -45,3 +45,13 @@ class WorldTests(TestCase):
         self.world.clock.schedule(1.0, None, int, ("no number",))
         with self.assertRaisesRegex(Violation, "unhandled exception: (?s:.*)no number"):
             self.world.run(10.0)
+
+
+def test_the_clock_of_each_node_advances_at_its_rate() -> None:
+    """The tests that tolerate clock drift would also pass without any drift."""
+    world = World(draw_shape(1, nodes_count=3, kinds=(), clock_rates=(1.0, 2.0, 0.5)))
+    world.form()
+    clocks = [node.instance.process for node in world.nodes.values()]
+    before = {clock: clock.seconds() for clock in clocks}
+    world.run(2.0)
+    assert [2.0, 4.0, 1.0] == [round(clock.seconds() - before[clock], 6) for clock in clocks]
