@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from threading import Event
 
 import pytest
 
@@ -31,11 +32,14 @@ def start(cluster, library, arguments, workers_count, **options):
 def test_four_workers_admit_exactly_the_limit_through_a_killed_leader(cluster, library):
     def request(number):
         if number == 40:
-            leader.kill()
+            cluster.leader().kill()
+            killed.set()
+        elif number > 80:  # The last admitted requests need the next leader.
+            assert killed.wait(PATIENCE_SECONDS)
         return server.get("/")[0]
 
     cluster.start(3)
-    leader = cluster.leader()
+    killed = Event()
     with (
         start(cluster, library, "", workers_count=4, deadline_seconds=PATIENCE_SECONDS) as server,
         ThreadPoolExecutor(16) as threads,

@@ -21,14 +21,16 @@ def test_a_program_survives_its_leader(cluster: ProcessCluster, program: str) ->
     nodes = cluster.start(3)
     endpoints = ",".join(f"http://{node.http_address}" for node in nodes)
     environment = {**cluster.environment, "HRAFT_ENDPOINTS": endpoints}
-    running = subprocess.Popen(
-        [sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-    )
+    # However fast the program is, it makes its last hundred writes only after a line of input, and so after the kill.
+    assert "str(number)" in program
+    program = program.replace("str(number)", "input() if number == 400 else str(number)")
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    running = subprocess.Popen([sys.executable, "-c", program], env=environment, text=True, **pipes)
     try:
-        leader = cluster.leader()
-        wait_until(lambda: int(leader.get(key) or 0) > 20 or running.poll() is not None, "the program counts")
-        leader.kill()
-        output, _ = running.communicate(timeout=2 * PATIENCE_SECONDS)
+        wait_until(lambda: int(nodes[0].get(key) or 0) > 20 or running.poll() is not None, "the program counts")
+        cluster.leader().kill()
+        assert running.poll() is None, running.stdout.read()
+        output, _ = running.communicate("400\n", timeout=2 * PATIENCE_SECONDS)
     finally:
         running.kill()
     assert "counted to 500 in 500 writes\n" == output.partition("\n")[2]

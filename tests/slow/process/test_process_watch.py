@@ -87,7 +87,8 @@ def test_through_the_death_of_a_leader(cluster: ProcessCluster) -> None:
             watch.at(first)
             watch.read_until(20)
             leader.kill()
-            watch.read_until(wait_until(lambda: len(written) > 60 and revision(first), "writes go on without the old leader"))
+            goal = len(written) + 40
+            watch.read_until(wait_until(lambda: len(written) > goal and revision(first), "writes go on without the old leader"))
             watch.at(second)
             watch.read_until(revision(second) + 10)
             leader.start().wait_until_started()
