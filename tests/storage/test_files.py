@@ -142,3 +142,9 @@ def test_a_segment_that_a_copy_has_left_behind_is_not_only_blamed_on_the_disk(tm
     [note] = storage.recover().notes
     storage.close()
     assert "rsync without --delete" in note
+
+
+def test_the_message_about_a_lost_file_names_no_entry_before_the_log_is_open():
+    for fail_stop in (FailStop("node"), Storage(LocalFileSystem(), "node", "c0")._fail_stop):
+        with pytest.raises(StorageFailed, match=r"before you start the node again$"), fail_stop:
+            raise FileNotFoundError(errno.ENOENT, "No such file", "node/log")

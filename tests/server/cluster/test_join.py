@@ -28,6 +28,7 @@ class _Member:
         self.configuration = Configuration({"n0": "old:0", "n1": "old:1"})
         self.answers = list(answers)
         self.reports_count = 0
+        self.suggested = {}
 
     def status(self) -> Any:
         return self
@@ -79,7 +80,7 @@ class _MemberWithoutLeader(_Member):
         return succeed(None)
 
     def suggest_address(self, node_id, address):
-        pass
+        self.suggested[node_id] = address
 
     def unreachable_voters(self):
         return {}
@@ -103,6 +104,11 @@ class UnknownLeaderTests(SynchronousTestCase):
             clock.pump([SILENCE_SECONDS / 10] * 11)
         self.assertNoResult(waiting)
         return reports, "\n".join(map(formatEvent, events))
+
+    def test_the_addresses_from_the_nodes_at_join_are_tried(self):
+        member = _MemberWithoutLeader()
+        self.wait(member)
+        self.assertEqual("old:2", member.suggested.get("n2"))
 
     def test_a_refused_report_is_logged_once_and_retried(self):
         reports, log = self.wait(_MemberWithoutLeader())

@@ -69,6 +69,12 @@ def test_a_key_ends_on_time(cluster):
         cluster.advance(100.0)
 
 
+def test_the_remaining_time_of_a_distant_deadline_is_exact(cluster):
+    lease = put(cluster, 86_400)
+    cluster.advance(5.0)
+    assert pytest.approx(86_395, abs=1) == ask(cluster, cluster.leader(), "times", lease).remaining_seconds
+
+
 @pytest.mark.parametrize("interval_seconds", [0.7, 4.0])
 def test_elapsed_time_survives_changes_of_the_leader(cluster, interval_seconds):
     """Each new leader continues from the last time that it has applied."""
