@@ -57,12 +57,28 @@ def test_a_part_that_fails_does_not_affect_the_others(site):
     assert b"\xff" == b64decode(responses[2]["body_base64"])
 
 
+def test_a_user_revokes_only_its_own_lease_in_a_batch(site):
+    own, foreign = part("DELETE", "/v1/leases/11"), part("DELETE", "/v1/leases/12")
+    responses = batch(site, own, foreign, who="web").json()["responses"]
+    assert [200, 403] == [each["status"] for each in responses]
+    assert site.node.state_machine.lease(12) is not None
+
+
+def test_the_limit_of_leases_refuses_only_the_grants_that_exceed_it(site, monkeypatch):
+    # A user must hold fewer leases than are still free, and this user has none yet.
+    monkeypatch.setattr(limits, "LEASES_COUNT", site.node.state_machine.leases_count + 1)
+    grant = part("POST", "/v1/leases", b'{"ttl":5}')
+    responses = batch(site, grant, grant, who="admin").json()["responses"]
+    assert [201, 429] == [each["status"] for each in responses]
+
+
 @pytest.mark.parametrize(
     "wrong",
     [
         part("POST", "/v1/batch", body_of()),
         part("GET", "/v1/watch"),
         part("GET", "/v1/snapshot"),
+        part("GET", "/v1/leases/11"),
         part("GET", "/v1/kv?prefix=a"),
         part("POST", "/v3/auth/authenticate", b"{}"),
         part("GET", "/v1/kv/a\n"),
@@ -70,7 +86,7 @@ def test_a_part_that_fails_does_not_affect_the_others(site):
         part("GET", "/v1/kv/a", Authorization=EVERYBODY["admin"]),
         {**part("PUT", "/v1/kv/a"), "body": "twice"},
     ],
-    ids=range(9),
+    ids=range(10),
 )
 def test_an_invalid_batch_executes_nothing(site, wrong):
     reply = batch(site, part("PUT", "/v1/kv/new"), wrong)
