@@ -52,6 +52,13 @@ def test_the_flags_of_all_folders_are_listed_and_follow_changes(node, tab):
     tab.wait_for("#key-list", "25%")
 
 
+def test_a_failed_search_is_retried(node, tab):
+    put(node, "web/needle", b"")
+    tab.page.route("**/v1/browse?*contains=*", lambda route: route.abort(), times=1)
+    search(tab, "needle")
+    tab.wait_for("#keys-note", "1 match")
+
+
 def test_a_long_search_shows_its_progress_and_is_not_repeated(node, tab):
     for start in range(0, 2 * PAGE_KEYS_COUNT, 1000):
         node.ask("POST", "/key", {f"k/{number:06}": "" for number in range(start, start + 1000)})

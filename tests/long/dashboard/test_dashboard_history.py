@@ -45,6 +45,17 @@ def test_a_restored_value_is_saved_byte_for_byte(node, tab):
         assert old == (record["value"].encode() if "value" in record else base64.b64decode(record["value_base64"]))
 
 
+def test_a_second_press_of_enter_does_not_save_the_old_value(node, tab):
+    put(node, "colour", b"red", b"green")
+    open_history(tab, "colour")
+    tab.page.press(RESTORE, "Enter")
+    tab.wait_for_value("#value-text", "red")
+    tab.page.keyboard.press("Enter")
+    assert tab.page.is_visible("#value-restored")
+    assert "" == tab.text("#value-busy")
+    assert "green" == node.get("colour")
+
+
 def test_restoring_overwrites_neither_unsaved_edits_nor_a_concurrent_change(cluster, node, tab):
     put(node, "colour", b"red", b"green")
     open_history(tab, "colour")

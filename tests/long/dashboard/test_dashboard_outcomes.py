@@ -1,6 +1,7 @@
 """What the dashboard says about a change agrees with the store, also if the response is lost or late."""
 
 import signal
+from functools import partial
 
 import pytest
 
@@ -46,6 +47,11 @@ def prepare(tab, node, action):
     return lambda: tab.page.click("#value-save"), "a", "new"
 
 
+def repeat_from_notice(tab):
+    tab.page.click("#failures button:text-is('Repeat')")
+    tab.page.click("#question-yes")
+
+
 def revision_of(node):
     return node.ask("GET", "/v1/status").json()["revision"]
 
@@ -73,11 +79,13 @@ def test_the_error_of_a_proxy_leaves_the_outcome_open(cluster, browser, node, li
         change()
         tab.wait_for("#failures" if action == "take away" else "#value-problem", f"502. Your change {UNKNOWN}")
         assert value == stored(cluster, key)
-        if action != "take away":
-            revision = revision_of(node)
-            change()
-            tab.wait_for("#status", "✓")
-            assert revision == revision_of(node)
+        if action == "take away":
+            hold_lock(node, "nightly")  # The repetition must spare the next holder.
+            change = partial(repeat_from_notice, tab)
+        revision = revision_of(node)
+        change()
+        tab.wait_for("#status", "✓")
+        assert revision == revision_of(node)
 
 
 @pytest.mark.parametrize("action", ["save", "take away"])
