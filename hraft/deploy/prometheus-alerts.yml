@@ -87,7 +87,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "cluster {{ $labels.cluster }}: another cluster responds at an address in --join; restart no node, and run hraft doctor"
+          summary: "cluster {{ $labels.cluster }}: a node has detected another cluster; run hraft doctor before you restart any node"
           runbook: docs/errors.md#split_brain
       - alert: HraftBackupFailed
         expr: hraft_alarm{kind="backup_failed"} > 0

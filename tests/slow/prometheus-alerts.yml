@@ -102,7 +102,7 @@ tests:
         alertname: HraftSplitBrain
         exp_alerts:
           - exp_labels: {cluster: bad, severity: critical}
-            exp_annotations: {summary: "cluster bad: another cluster responds at an address in --join; restart no node, and run hraft doctor", runbook: docs/errors.md#split_brain}
+            exp_annotations: {summary: "cluster bad: a node has detected another cluster; run hraft doctor before you restart any node", runbook: docs/errors.md#split_brain}
   # Two jobs, and the same instance name in each cluster. One node is restarted twice, and one again and again between the scrapes.
   - interval: 1m
     input_series:
