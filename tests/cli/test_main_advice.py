@@ -39,3 +39,9 @@ def test_other_mistakes_get_no_wrong_advice(line, advice):
 def test_a_missing_key_has_no_hint_in_json():
     result, _ = run(DoubleClient(get=None), "get", "web/", is_json=True)
     assert "key web/ does not exist (key_not_found)" == json.loads(result.stderr)["detail"]
+
+
+def test_a_command_after_elect_gets_no_advice_about_values():
+    errors = run(DoubleClient(), "elect", "web/leader", "me", "--", "./server")[0].stderr
+    assert "unexpected extra argument" in errors
+    assert "quotes" not in errors
