@@ -101,6 +101,8 @@ def test_a_refusal_is_certain_only_before_the_first_uncertain_attempt(node, tab,
         tab.page.route("**/v1/txn", lambda route, _, response=response: route.fulfill(**response))
         change()
         tab.wait_for("#failures" if action == "take away" else "#value-problem", f"{detail}. {expected}")
+        is_repeatable = action == "take away" and expected != UNCHANGED
+        assert is_repeatable == tab.page.is_visible("#failures button:text-is('Repeat')")
 
 
 @pytest.mark.parametrize("action", ["save", "take away"])
