@@ -172,7 +172,7 @@ def test_taking_a_lock_away_spares_a_holder_that_came_during_the_question(cluste
     tab.page.click("#lock-list button")
     node.ask("DELETE", "/v1/kv/db/leader")
     put(node, f"db/leader?lease={lease}", b"second")
-    answer(tab, "Take away the lock “db”", True)
+    answer(tab, "Take away the leadership of “db”", True)
     tab.wait_for("#status", "has ended")
     assert "second" == stored(cluster, "db/leader")
 
