@@ -118,6 +118,16 @@ def test_a_file_that_could_not_be_opened_is_read_later(tmp_path: Path, logged: l
     assert not edited.knows(b"token-1")
 
 
+def test_a_file_that_is_missing_at_only_one_poll_is_no_error(tmp_path: Path, logged: list[LogEvent]) -> None:
+    """An editor may remove the file before it writes the new one."""
+    edited = Edited(tmp_path / "users", ADA)
+    edited.path.unlink()
+    edited.clock.advance(USER_FILE_POLL_SECONDS)
+    edited.write(line_of(BOB))
+    edited.wait()
+    assert [] == errors_in(logged)
+
+
 def test_missing_file_keeps_the_users(tmp_path: Path, logged: list[LogEvent]) -> None:
     """Otherwise removing the file would either turn authentication off or lock all users out."""
     edited = Edited(tmp_path / "users", ADA)
