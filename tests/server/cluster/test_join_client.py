@@ -151,6 +151,15 @@ class JoinClientTests(SynchronousTestCase):
         self.assertEqual("c", self.successResultOf(Deferred.fromCoroutine(self.admission.choose_cluster())))
         self.assertEqual((N1, N0), self.admission.targets)
 
+    def test_the_cluster_chooses_the_member_id(self) -> None:
+        """A name that was used before gets a new id. hraft 0.1 lacks the route, and uses the name as the id."""
+        new_id = "node9 (4f9c2a1b)"
+        for answer, expected in ((JoinResponse(200, {"id": new_id}), new_id), (JoinResponse(404, {}), "node9")):
+            self.member_at(N0)
+            self.answers[N0, "/v1/cluster/members/node9/id"] = [answer]
+            self.successResultOf(Deferred.fromCoroutine(self.admission.choose_cluster()))
+            self.assertEqual(expected, self.admission.member_id)
+
     def test_a_cluster_without_a_majority_is_not_joined(self) -> None:
         self.member_at(N0, "old", has_leader=False, voters_count=3, is_voter=True)
         self.member_at(N1)

@@ -6,7 +6,7 @@ from unittest import TestCase
 
 import pytest
 
-from hraft.errors import LogCorrupted
+from hraft.errors import LogCorrupted, StorageFailed
 from hraft.raft.types import HardState
 from hraft.simulation.machine.disk import PowerCut, SimulatedDisk
 from hraft.storage.log import read_log
@@ -149,6 +149,18 @@ class CrashTests(TestCase):
             newest = max(path for path in crashed.contents() if "/log/0" in path)
             crashed.remove(newest)
             self.assertRaisesRegex(LogCorrupted, newest, recovered, crashed)
+
+    @pytest.mark.scenario("D24")
+    def test_an_older_copy_of_the_segment_is_refused_after_the_storage_has_noticed_it_and_the_power_has_failed(self) -> None:
+        disk = SimulatedDisk()
+        storage = durable(disk)
+        storage.recover()
+        storage.save(save(HardState(1, "n1"), entry(1, 1)))
+        [(segment, older_copy)] = [(path, data) for path, data in disk.contents().items() if "/log/0" in path]
+        storage.save(save(HardState(1, "n1"), entry(2, 1)))
+        disk.put(segment, older_copy)
+        self.assertRaises(StorageFailed, storage.check_files)
+        self.assertRaisesRegex(LogCorrupted, segment, recovered, disk.after_crash(worst_luck))
 
     def test_the_steps_cover_all_kinds_of_saves(self) -> None:
         """The story goes through rotation, truncation into an earlier segment, compaction and both kinds of install."""
