@@ -52,11 +52,22 @@ def test_the_flags_of_all_folders_are_listed_and_follow_changes(node, tab):
     tab.wait_for("#key-list", "25%")
 
 
-def test_a_failed_search_is_retried(node, tab):
+@pytest.mark.parametrize("status", [None, 429, 503])
+def test_a_search_is_retried_after_a_temporary_failure(node, tab, status):
+    failed_requests = []
+
+    def fail(route):
+        failed_requests.append(route.request)
+        if status is None:
+            route.abort()
+        else:
+            route.fulfill(status=status, json={"detail": "try again"})
+
     put(node, "web/needle", b"")
-    tab.page.route("**/v1/browse?*contains=*", lambda route: route.abort(), times=1)
+    tab.page.route("**/v1/browse?*contains=*", fail, times=1)
     search(tab, "needle")
     tab.wait_for("#keys-note", "1 match")
+    assert 1 == len(failed_requests)
 
 
 def test_a_long_search_shows_its_progress_and_is_not_repeated(node, tab):
