@@ -10,6 +10,7 @@ import random
 import socket
 import tempfile
 from functools import cache
+from itertools import chain
 from pathlib import Path
 
 from hraft.operating_system import IS_POSIX
@@ -18,6 +19,8 @@ from hraft.operating_system.network import allow_address_reuse
 
 #: Below the range of ports for outgoing connections.
 PORTS = range(20_000, 30_000)
+#: Blocks have their own range, because the single ports of a long test run leave no gap for a block in `PORTS`.
+BLOCK_PORTS = range(30_000, 32_000)
 
 _claimed: set[int] = set()
 
@@ -28,11 +31,14 @@ def free_ports(count: int) -> list[int]:
 
 
 def free_port_block(count: int) -> int:
-    """Return the first of a block of ports; it is a multiple of their number."""
-    while True:
-        first = random.SystemRandom().randrange(PORTS.start, PORTS.stop - count) // count * count
+    """Return the first of a block of consecutive ports. Raises RuntimeError if no such block is free."""
+    ports = PORTS if count == 1 else BLOCK_PORTS
+    starts = range(ports.start, ports.stop - count + 1, count)
+    offset = random.SystemRandom().randrange(len(starts))
+    for first in chain(starts[offset:], starts[:offset]):
         if all(_claim(port) and _is_free(port) for port in range(first, first + count)):
             return first
+    raise RuntimeError(f"no block of {count} ports is free between {ports[0]} and {ports[-1]}")
 
 
 def _claim(port: int) -> bool:
