@@ -33,6 +33,6 @@ def test_words_stay_text(powershell):
 
 def test_the_commands_of_dev(powershell, hraft_node, capsys, monkeypatch):
     monkeypatch.delenv("HRAFT_ENDPOINTS")
-    dev._explain([hraft_node])
+    dev._explain([hraft_node], is_temporary=True)
     commands = capsys.readouterr().out.partition("In another terminal:\n")[2].partition("\n\n")[0]
     assert "hello\n" in powershell(f"$env:PATH = '/nowhere'\n{commands}")
