@@ -292,6 +292,16 @@ class WriteTests(WireTestCase):
         self.assertEqual("not done", problem["outcome"])
         self.assertEqual(2, self.node.state_machine.revision)
 
+    def test_deleting_a_missing_key_that_looks_like_a_prefix_names_the_route_for_prefixes(self) -> None:
+        self.node.put(Set(b"app/a", b"1"))
+        problem = self.refused(404, "key_not_found", "DELETE", "/v1/kv/app/")
+        self.assertIn("DELETE /v1/kv?prefix=", problem["detail"])
+        self.assertIsNotNone(self.node.state_machine.get(b"app/a"))
+
+    def test_deleting_another_missing_key_gets_no_advice(self) -> None:
+        problem = self.refused(404, "key_not_found", "DELETE", "/v1/kv/app")
+        self.assertEqual("key 'app' does not exist", problem["detail"])
+
     def test_a_key_is_attached_only_to_an_existing_lease(self) -> None:
         """A key says what it ends with, and is not attached to what does not exist."""
         self.node.put(GrantLease(60))
