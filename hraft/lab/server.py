@@ -179,10 +179,13 @@ class Server(amp.CommandLocator):
         old_role, old_term, old_vote = raft.role, raft.current_term, raft.voted_for
         with exit_on_exception(self.file):
             method(*arguments)
-            if (raft.role, raft.current_term) != (old_role, old_term):
+            # A single node votes and wins in the same call, so a leader's role is printed after its vote.
+            if raft.role != "leader" and (raft.role, raft.current_term) != (old_role, old_term):
                 print(f"{self.name} is a {raft.role} in term {raft.current_term}")
             if raft.voted_for is not None and (raft.voted_for, raft.current_term) != (old_vote, old_term):
                 print(f"{self.name} votes for {raft.voted_for}")
+            if raft.role == "leader" and (raft.role, raft.current_term) != (old_role, old_term):
+                print(f"{self.name} is a leader in term {raft.current_term}")
             if old_role == "leader" and raft.role != "leader":
                 self.reset_election_timer()  # A deposed leader gives the new leader a full timeout to send a heartbeat.
             if old_role != "leader" and raft.role == "leader":

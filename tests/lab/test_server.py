@@ -141,6 +141,20 @@ def test_a_follower_checks_a_write_and_refuses_it(start, body, status):
     request.setResponseCode.assert_called_once_with(status)
 
 
+@pytest.mark.parametrize(
+    ("role", "lines"),
+    [
+        ("candidate", ["n1 is a candidate in term 1", "n1 votes for n1"]),
+        ("leader", ["n1 votes for n1", "n1 is a leader in term 1"]),
+    ],
+)
+def test_a_node_prints_its_vote_after_its_candidacy_and_before_its_victory(start, capsys, role, lines):
+    node = Server("raft.py", "n1", [], start(nodes_count=1))
+    node.raft = Mock(role="follower", current_term=0, voted_for=None, commit_index=0, log=LOG)
+    node.call(lambda: node.raft.configure_mock(role=role, current_term=1, voted_for="n1"))
+    assert lines == capsys.readouterr().out.splitlines()
+
+
 def test_a_long_log_of_the_largest_writes_fits_into_an_amp_value(start):
     node = Server("raft.py", "n1", ["n2"], start())
     connection = node.peers["n2"].connection = Mock()
