@@ -15,7 +15,7 @@ from tests.support.client_examples import example, examples
 from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs" / "simulation.md"
-[_, _, PROGRAM, CURE, EXAMPLE] = examples(PAGE.name)
+[_, _, _, PROGRAM, CURE, EXAMPLE] = examples(PAGE.name)
 EXAMPLE_TESTS = re.findall(r"^def (test_\w+)", EXAMPLE, re.MULTILINE)
 
 

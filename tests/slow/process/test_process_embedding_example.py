@@ -19,7 +19,7 @@ PAGE = ROOT / "docs" / "embedding.md"
 APPLICATION = example("embedding.md", "class Tally")
 COUNTER = example("embedding.md", "class Counter")
 IN_A_THREAD = example("embedding.md", "web-node")
-TEST_WITH_A_NODE = example("simulation.md", "hraft_node")
+TEST_WITH_A_NODE = example("simulation.md", "hraft_node.kill")
 
 
 def test_the_example(hraft_cluster: Callable[..., Cluster]) -> None:
