@@ -17,6 +17,7 @@ class LeaseId(click.IntRange):
         super().__init__(min=1)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return the id as an integer. The error for an invalid id explains that ids are decimal."""
         if re.fullmatch("[0-9a-f]{16}", str(value)) and not str(value).isdigit():
             advice = f"if it is a hexadecimal id from etcdctl, pass {int(value, 16)}"
             self.fail(f"lease ids are decimal, but {value!r} is not; {advice}", param, ctx)
