@@ -44,15 +44,7 @@ asyncio.run(main())
     "def is_allowed": WITH_CLIENT.format("is_allowed(client, 'ann', 1)"),
     "from flask_limiter ": "assert app.test_client().get('/').status_code == 200",
     "from slowapi ": "import limits; assert limiter.limiter.hit(limits.parse('1/hour'), 'ann')",
-    "class LockPipeline": """
-from types import SimpleNamespace
-from twisted.internet.task import react
-async def main(reactor):
-    pipeline = LockPipeline(SimpleNamespace(spidercls=SimpleNamespace(name="news")))
-    await pipeline.open_spider()
-    await pipeline.close_spider()
-react(main)
-""",
+    "def run_locked": "assert 7 == asyncio.run(run_locked('web/locks/work', lambda: 7))",
 }
 #: The same for the endless recipes, with the prefix of a key that each one writes.
 ENDLESS_USES = {
