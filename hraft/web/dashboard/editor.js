@@ -1,13 +1,14 @@
 // The fields in which a value is edited. A textarea cannot hold every value, so the editor keeps what the textarea would lose.
 
 import { byId, number } from './elements.js';
-import { showFlagControl } from './flags.js';
-import { indented, parsed } from './json.js';
-import { bytesOf, hex } from './names.js';
+import { setAsideText, showFlagControl } from './flags.js';
+import { indented, looksLikeJson, syntaxErrorIn } from './json.js';
+import { bytesOf, hex, visible } from './names.js';
 
 const SHOWN_BYTES = 4096;
-// Longer values are indented only when they are opened, because doing so at each keystroke would make typing slow.
-const INDENTED_CHARACTERS_COUNT = 100_000;
+// Longer values are checked only when they are opened, indented or saved, because a check at each keystroke would slow typing.
+const CHECKED_CHARACTERS_COUNT = 100_000;
+const QUOTED_CHARACTERS_COUNT = 20;
 
 const textarea = byId('value-text');
 
@@ -16,8 +17,11 @@ export class Editor {
     this.original = '';
     textarea.addEventListener('input', () => {
       this.base64 = undefined;
-      showIndented(this.text.length <= INDENTED_CHARACTERS_COUNT ? this.text : '');
+      if (this.text.length <= CHECKED_CHARACTERS_COUNT) this.checkJson();
+      else showJsonState('');
     });
+    byId('value-indent').addEventListener('click', () => this.indent());
+    byId('value-to-error').addEventListener('click', () => this.goToJsonError());
   }
 
   // Put a value into the editor. A binary value is passed as `base64`, and is shown above the empty textarea.
@@ -33,7 +37,45 @@ export class Editor {
     if (!isText) byId('value-bytes').textContent = dump(bytesOf(base64));
     byId('value-line-ends').hidden = isReadOnly || new Set(this.original.match(/\r\n|\r|\n/g)).size < 2;
     showFlagControl(isText && isFlag, isReadOnly);
-    showIndented(this.original);
+    this.wasJson = looksLikeJson(this.original);
+    this.checkJson();
+  }
+
+  // Offer "Indent" for JSON, and report whether the text is valid. Return its syntax error, or null.
+  checkJson() {
+    const isJson = this.wasJson || looksLikeJson(this.text);
+    const error = isJson ? syntaxErrorIn(this.text) : null;
+    byId('value-indent').hidden = byId('value-json').hidden = !isJson;
+    showJsonState(error ? described(error, this.text) : 'Valid JSON.', error);
+    // The style sheet makes the textarea grow with its text, but older browsers only follow `rows`.
+    textarea.rows = Math.max(5, this.text.split('\n', 100).length);
+    return error;
+  }
+
+  // A sentence about the text's syntax error, or an empty string if the text is valid JSON or is not meant to be JSON.
+  get jsonProblem() {
+    const error = this.checkJson();
+    return error ? described(error, this.text) : '';
+  }
+
+  // Put the cursor at the text's syntax error. Return whether there is such an error.
+  goToJsonError() {
+    const error = this.checkJson();
+    if (!error) return false;
+    // A textarea scrolls to its cursor only when it gets the focus.
+    textarea.blur();
+    if (error.position !== null) textarea.setSelectionRange(error.position, error.position);
+    textarea.focus();
+    return true;
+  }
+
+  indent() {
+    if (this.goToJsonError()) return;
+    textarea.value = indented(this.text);
+    textarea.setSelectionRange(0, 0);
+    textarea.scrollTop = 0;
+    textarea.dispatchEvent(new Event('input'));
+    this.checkJson();
   }
 
   focus() {
@@ -52,7 +94,10 @@ export class Editor {
   }
 
   get isEdited() {
-    return this.text !== this.original.replace(/\r\n?/g, '\n');
+    // A user who may only read can indent the text, but has nothing to lose.
+    if (textarea.readOnly) return false;
+    const original = this.original.replace(/\r\n?/g, '\n');
+    return this.text !== original || (setAsideText() ?? original) !== original;
   }
 
   // The value to save, as the field of a put.
@@ -62,11 +107,20 @@ export class Editor {
   }
 }
 
-// Show an indented copy of JSON that is stored in one line. The copy is never saved.
-function showIndented(text) {
-  const isShown = !text.trim().includes('\n') && parsed(text) instanceof Object;
-  byId('value-indented').hidden = !isShown;
-  byId('value-json').textContent = isShown ? indented(text) : '';
+function showJsonState(words, error = null) {
+  byId('value-json-state').textContent = words;
+  byId('value-json-state').className = error ? 'trouble' : 'quiet';
+  byId('value-to-error').hidden = !error || error.position === null;
+}
+
+// Describe a syntax error. The quoted text helps to find the place in a value that is one long line.
+function described({ reason, position }, text) {
+  if (position === null) return `Invalid JSON: ${visible(reason)}.`;
+  const lines = text.slice(0, position).split('\n');
+  const column = lines.at(-1).length + 1;
+  const before = lines.at(-1).trimStart().slice(-QUOTED_CHARACTERS_COUNT);
+  const [after] = text.slice(position, position + QUOTED_CHARACTERS_COUNT).split('\n');
+  return `Invalid JSON in line ${number(lines.length)}, column ${number(column)}: ${visible(reason)}, at “${visible(before)}▸${visible(after)}”.`;
 }
 
 // A byte order mark is invisible, so text that is typed at the start lands before it.

@@ -3,7 +3,7 @@
 import { currentPage, fragmentOf } from './address.js';
 import { byId, cell, countOf, make, say, showRows, timeOf } from './elements.js';
 import { JOB_SUFFIX } from './kinds.js';
-import { holderName, shownKey, visible } from './names.js';
+import { beginningOf, holderName, shownKey } from './names.js';
 import { browse } from './requests.js';
 
 const PAGE_COUNT = 200;
@@ -53,13 +53,13 @@ export class Jobs {
   showPeriods({ kvs, next, requestsCount }) {
     // As in `hraft once --show`, any value with a digit counts as a period.
     const checkpoints = kvs.filter(({ key, value }) => JOB_SUFFIX.test(key) && /\d/.test(value));
-    this.periods = new Map(checkpoints.map(({ key, value }) => [key, value]));
+    this.periods = new Map(checkpoints.map((checkpoint) => [checkpoint.key, beginningOf(checkpoint)]));
     this.hasAllPeriods = !next;
     this.isCostly = requestsCount > 1;
     byId('jobs-more').hidden = !next;
     const count = `${next ? 'The first ' : ''}${countOf(checkpoints.length, 'job', 'jobs')} with a completed period`;
     const time = this.isCostly ? `, as of ${timeOf(new Date())}` : '';
-    say(byId('jobs-note'), `${count}${time}. ${LIMITS}`);
+    say(byId('jobs-note'), `${count}${time}.${checkpoints.length ? ` ${LIMITS}` : ''}`);
     this.show();
   }
 
@@ -84,7 +84,7 @@ export class Jobs {
       if (this.periods.has(key)) link.href = fragmentOf({ name: { key: `${job}/` } }, { key });
       else link.removeAttribute('href');
       say(link, shownKey({ key: job }));
-      if (this.periods.has(key)) say(period, visible(this.periods.get(key)));
+      if (this.periods.has(key)) say(period, this.periods.get(key));
       else say(period, this.hasAllPeriods ? 'none' : 'unknown');
       if (this.holders.has(key)) say(running, holderName(this.holders.get(key)));
       else say(running, this.hasAllHolders ? 'no' : 'unknown');

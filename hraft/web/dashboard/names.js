@@ -1,6 +1,8 @@
 // Helpers for key names. A name is an object: {key} if the key is valid UTF-8, and otherwise {key_base64}. This module also
 // escapes stored text for display, so that different strings never look the same.
 
+import { bytesIn } from './elements.js';
+
 export const bytesOf = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join(' ');
 const percent = (bytes) => Array.from(bytes, (byte) => `%${byte.toString(16).padStart(2, '0')}`).join('');
@@ -55,4 +57,15 @@ export function shownKey(name) {
 export function holderName({ host, user, description }) {
   if (host) return `${visible(user)} on ${visible(host)}`;
   return visible(description) || 'unknown client';
+}
+
+// /v1/browse returns only the first 100 bytes of each value, with the size of the whole value.
+export const isCut = ({ value = '', value_bytes: size }) => new TextEncoder().encode(value).length < size;
+
+// Return the beginning of a value for a list.
+export function beginningOf(entry) {
+  const { value, value_base64: base64, value_bytes: size } = entry;
+  if (!size) return '(empty)';
+  if (value === undefined) return `(${bytesIn(size)}) ${hex(bytesOf(base64).slice(0, 16))}${size > 16 ? ' …' : ''}`;
+  return `${visible(value)}${isCut(entry) ? '…' : ''}`;
 }

@@ -1,10 +1,13 @@
 """The dashboard's search, and its lists of flags and jobs."""
 
+import json
+import signal
+
 import pytest
 
 from hraft.web.store.sizes import PAGE_KEYS_COUNT
 from tests.support.browser import DashboardTab
-from tests.support.dashboard_steps import EVIL, hold_lock, listed, put, search
+from tests.support.dashboard_steps import EVIL, answer, hold_lock, listed, put, save, search
 
 
 def rows_of_jobs(tab):
@@ -119,3 +122,124 @@ def test_all_of_many_jobs_can_be_listed(node, tab):
     tab.page.click("#jobs-more")
     tab.wait_for("#jobs-note", "350 jobs")
     assert 350 == len(rows_of_jobs(tab))
+
+
+def test_each_flag_has_its_state_beside_its_name(node, tab):
+    rules = {"metadata": {"owner": "x" * 200}, "state": "ENABLED", "variants": {"on": True}, "defaultVariant": "on"}
+    states = {
+        "on": "● on",
+        " YES\n": "● on",
+        "false": "○ off",
+        "1": "● on or 1",
+        "0%": "○ 0%",
+        "5%": "◐ 5%",
+        "100%": "● 100%",
+        "5": "not a switch",
+        EVIL: "not a switch",
+        "on" + " " * 200 + "and off": "not a switch",
+        json.dumps(rules, sort_keys=True): "definition",
+        json.dumps(rules): "JSON",
+    }
+    node.ask("POST", "/key", {f"web/flags/{number:02}": value for number, value in enumerate(states)})
+    put(node, "web/flags/expiring?ttl=600", b"off")
+    put(node, "web/myflags/other", b"on")
+    tab.page.click("#find-flags")
+    tab.wait_for("#keys-note", "14 matches")
+    assert [*states.values(), "○ off", ""] == tab.page.locator("#key-list .flag-state").all_text_contents()
+
+
+@pytest.mark.parametrize("width", [1366, 390])
+def test_a_value_is_close_to_its_name(node, tab, width):
+    tab.page.set_viewport_size({"width": width, "height": 768})
+    put(node, "colour", b"x" * 500)
+    name = tab.page.wait_for_selector("#key-list button").bounding_box()
+    value = tab.page.locator("#key-list td.mono").bounding_box()
+    assert value["x"] - (name["x"] + name["width"]) < 50
+    assert width == tab.page.evaluate("document.documentElement.scrollWidth")
+
+
+def test_an_empty_list_of_flags_names_their_folder(tab):
+    tab.page.click("#find-flags")
+    tab.wait_for("#keys-note", "a folder named “flags/”")
+
+
+def test_an_empty_list_of_jobs_does_not_explain_periods(tab):
+    tab.page.click("#to-locks")
+    tab.wait_for("#jobs-note", "0 jobs")
+    assert "0 jobs with a completed period." == tab.text("#jobs-note")
+
+
+def test_a_cut_period_ends_with_an_ellipsis(node, tab):
+    put(node, "backup/once", b"release-1" + b"x" * 100)
+    tab.page.click("#to-locks")
+    tab.wait_for("#job-list", "x…")
+
+
+def test_the_next_page_starts_at_its_top(node, tab):
+    node.ask("POST", "/key", {f"{number:03}": "" for number in range(250)})
+    tab.page.click("#next-page")
+    tab.wait_for("#key-list", "199")
+    assert 0 == tab.page.evaluate("scrollY")
+
+
+@pytest.mark.parametrize("times_count", [1, 3])
+def test_back_leaves_the_folder_and_does_not_reopen_a_closed_key(node, tab, times_count):
+    put(node, "web/a", b"1")
+    tab.page.click("#key-list button:text-is('web/')")
+    for _ in range(times_count):
+        tab.page.click("#key-list button:text-is('a')")
+        tab.wait_for_value("#value-text", "1")
+        save(tab)
+    tab.page.click("#breadcrumbs a:text-is('web/')")
+    assert tab.page.url.endswith("#prefix=web/")
+    tab.page.go_back()
+    tab.page.wait_for_url("**/#keys")
+    tab.wait_for("#key-list", "web/")
+    assert tab.page.is_hidden("#value")
+
+
+def test_a_refused_reload_of_a_search_is_not_repeated(node, tab):
+    refused = []
+
+    def refuse(route):
+        refused.append(route.request)
+        route.fulfill(status=400, json={"detail": "refused"})
+
+    search(tab, "needle")
+    tab.wait_for("#keys-note", "0 matches")
+    tab.page.route("**/v1/browse?*contains=*", refuse)
+    put(node, "1", b"")
+    tab.wait_for("#keys-note", "refused")
+    for count in ("2", "3"):
+        put(node, count, b"")
+        tab.wait_for("#keys-count", count)
+    assert 1 == len(refused)
+
+
+def test_the_lease_of_an_expiring_key_names_that_key_in_line_with_its_id(node, tab):
+    node.ask("POST", "/v1/txn", {"then": [{"put": {"key": EVIL, "value": "1", "ttl": 600}}]})
+    tab.page.click("#to-locks")
+    tab.wait_for("#lease-list", EVIL)
+    script = """(element) => {
+        const range = document.createRange();
+        range.selectNodeContents(element);
+        return range.getBoundingClientRect().top;
+    }"""
+    top_of_id = tab.page.locator("#lease-list button").evaluate(script)
+    top_of_lifetime = tab.page.locator("#lease-list td").first.evaluate(script)
+    assert abs(top_of_id - top_of_lifetime) <= 1
+
+
+def test_the_notice_after_taking_a_lock_away_names_the_process(node, tab):
+    hold_lock(node, "db")
+    tab.page.click("#to-locks")
+    tab.page.click("#lock-list button")
+    answer(tab, "Take away", True)
+    tab.wait_for("#status", "(process 7) has ended")
+
+
+def test_a_node_that_hangs_is_noticed_after_the_clock_is_set_back(node, tab):
+    tab.page.evaluate("() => { const { now } = Date; Date.now = () => now() - 3_600_000 }")
+    node.send_signal(signal.SIGSTOP)
+    tab.wait_for("#disconnected", "No data from this node")
+    node.send_signal(signal.SIGCONT)
