@@ -1,13 +1,16 @@
 // The fields in which a value is edited. A textarea cannot hold every value, so the editor keeps what the textarea would lose.
 
-import { byId, number } from './elements.js';
+import { byId, number, say } from './elements.js';
 import { setAsideText, showFlagControl } from './flags.js';
 import { indented, looksLikeJson, syntaxErrorIn } from './json.js';
+import { isBoolean } from './kinds.js';
 import { bytesOf, hex, visible } from './names.js';
 
 const SHOWN_BYTES = 4096;
 // Longer values are checked only when they are opened, indented or saved, because a check at each keystroke would slow typing.
 const CHECKED_CHARACTERS_COUNT = 100_000;
+// A textarea with more text than this takes seconds for each keystroke, and the text could exceed the size of a request.
+const INDENTED_CHARACTERS_COUNT = 500_000;
 const QUOTED_CHARACTERS_COUNT = 20;
 
 const textarea = byId('value-text');
@@ -17,10 +20,15 @@ export class Editor {
     this.original = '';
     textarea.addEventListener('input', () => {
       this.base64 = undefined;
+      this.offerUndo(null);
       if (this.text.length <= CHECKED_CHARACTERS_COUNT) this.checkJson();
       else showJsonState('');
     });
-    byId('value-indent').addEventListener('click', () => this.indent());
+    byId('value-indent').addEventListener('click', ({ detail: clicksCount }) => {
+      if (clicksCount > 1) return; // A double click would undo its own work.
+      if (this.unindented === null) this.indent();
+      else this.replaceText(this.unindented);
+    });
     byId('value-to-error').addEventListener('click', () => this.goToJsonError());
   }
 
@@ -37,13 +45,16 @@ export class Editor {
     if (!isText) byId('value-bytes').textContent = dump(bytesOf(base64));
     byId('value-line-ends').hidden = isReadOnly || new Set(this.original.match(/\r\n|\r|\n/g)).size < 2;
     showFlagControl(isText && isFlag, isReadOnly);
+    this.offerUndo(null);
     this.wasJson = looksLikeJson(this.original);
     this.checkJson();
   }
 
   // Offer "Indent" for JSON, and report whether the text is valid. Return its syntax error, or null.
   checkJson() {
-    const isJson = this.wasJson || looksLikeJson(this.text);
+    // A switch or a percentage can replace the definition of a flag, and is no faulty JSON.
+    const isSwitch = !byId('flag').hidden && isBoolean(this.text);
+    const isJson = !isSwitch && (this.wasJson || looksLikeJson(this.text));
     const error = isJson ? syntaxErrorIn(this.text) : null;
     byId('value-indent').hidden = byId('value-json').hidden = !isJson;
     showJsonState(error ? described(error, this.text) : 'Valid JSON.', error);
@@ -71,7 +82,24 @@ export class Editor {
 
   indent() {
     if (this.goToJsonError()) return;
-    textarea.value = indented(this.text);
+    const before = this.text;
+    const after = indented(before);
+    if (after.length > INDENTED_CHARACTERS_COUNT) {
+      showJsonState('Valid JSON, but too long to indent here.');
+    } else if (after !== before) {
+      this.replaceText(after);
+      this.offerUndo(before);
+    }
+  }
+
+  // Ctrl-Z cannot undo what a script has written, so the button does that until the user types.
+  offerUndo(unindented) {
+    this.unindented = unindented;
+    say(byId('value-indent'), unindented === null ? 'Indent' : 'Undo indenting');
+  }
+
+  replaceText(text) {
+    textarea.value = text;
     textarea.setSelectionRange(0, 0);
     textarea.scrollTop = 0;
     textarea.dispatchEvent(new Event('input'));

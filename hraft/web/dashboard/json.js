@@ -4,10 +4,13 @@
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g;
 const INDENTED_LEVELS_COUNT = 20;
 
+const withoutMark = (text) => text.replace(/^\ufeff/, '');
+const withoutSpace = (token) => (token.startsWith('"') ? token : token.replace(/\s/g, ''));
+
 // Return the value of a JSON text, or undefined if the text is not valid JSON.
 export function parsed(text) {
   try {
-    return JSON.parse(text.trim());
+    return JSON.parse(withoutMark(text));
   } catch {
     return undefined;
   }
@@ -36,7 +39,7 @@ export function indented(text) {
       case ':':
         return ': ';
       default:
-        return token.startsWith('"') ? token : token.replace(/\s/g, '');
+        return withoutSpace(token);
     }
   });
   const mark = text.startsWith('\ufeff') ? '\ufeff' : '';
@@ -44,16 +47,19 @@ export function indented(text) {
   return mark + body + end;
 }
 
+// Remove the white space between the tokens of valid JSON.
+export const compacted = (text) => text.replace(TOKEN, withoutSpace);
+
 // Return the first syntax error as `{reason, position}`, or null for valid JSON. `position` is an index into `text`, or null if
 // the browser does not reveal it.
 export function syntaxErrorIn(text) {
-  const json = text.trim();
+  const json = withoutMark(text);
   const message = errorMessageFor(json);
   if (message === null) return null;
   const position = positionIn(json, message);
   if (position === null) return { reason: message, position };
   const reason = message.replace(/^JSON\.parse: /, '').replace(/( in JSON)? at (position|line) \d.*|, (\.\.\.)?".*/s, '');
-  return { reason, position: text.length - text.trimStart().length + position };
+  return { reason, position: text.length - json.length + position };
 }
 
 function errorMessageFor(json) {

@@ -130,7 +130,7 @@ def test_each_flag_has_its_state_beside_its_name(node, tab):
         "on": "● on",
         " YES\n": "● on",
         "false": "○ off",
-        "1": "● on or 1",
+        "1": "● on (1)",
         "0%": "○ 0%",
         "5%": "◐ 5%",
         "100%": "● 100%",
@@ -138,7 +138,7 @@ def test_each_flag_has_its_state_beside_its_name(node, tab):
         EVIL: "not a switch",
         "on" + " " * 200 + "and off": "not a switch",
         json.dumps(rules, sort_keys=True): "definition",
-        json.dumps(rules): "JSON",
+        json.dumps(rules): "definition",
     }
     node.ask("POST", "/key", {f"web/flags/{number:02}": value for number, value in enumerate(states)})
     put(node, "web/flags/expiring?ttl=600", b"off")

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from tests.support.dashboard_steps import EVIL, answer, edit, save, stored
+from tests.support.dashboard_steps import EVIL, answer, edit, put, save, stored
 
 DOCUMENT = {"2": 12345678901234567890, "1": [EVIL, 'a\\", {b: ', "  { } ", {}, [1.0, None]]}
 LONG = {f"field {number}": {"port": number} for number in range(100)}
@@ -128,3 +128,56 @@ def test_the_messages_of_other_browsers_are_understood(node, tab, message, words
     tab.page.evaluate(script, message)
     tab.page.fill("#value-text", '{\n""1}')
     tab.wait_for("#value-json", words)
+
+
+def test_indenting_can_be_undone_until_the_user_types(node, tab):
+    edit(tab, node, "a", b'{"a":1}')
+    tab.page.fill("#value-text", '{"a":2}')
+    tab.page.dblclick("#value-indent")
+    tab.page.click("#value-indent:text-is('Undo indenting')")
+    assert '{"a":2}' == tab.page.input_value("#value-text")
+    tab.page.click("#value-indent")
+    tab.page.press("#value-text", " ")
+    assert "Indent" == tab.text("#value-indent")
+
+
+def test_a_value_that_would_become_too_long_is_not_indented(node, tab):
+    text = json.dumps([[[[0]]]] * 12_000)
+    edit(tab, node, "a", text.encode())
+    tab.page.click("#value-indent")
+    tab.wait_for("#value-json", "too long to indent")
+    assert text == tab.page.input_value("#value-text")
+
+
+def test_a_no_break_space_after_json_is_an_error(node, tab):
+    edit(tab, node, "a", b"{}")
+    tab.page.fill("#value-text", "{}\N{NO-BREAK SPACE}")
+    tab.page.click("#value-save")
+    answer(tab, "line 1, column 3", False)
+
+
+def test_a_new_flag_with_broken_json_is_created_only_after_a_question(cluster, tab):
+    tab.page.click("#new-key")
+    tab.page.fill("#value-key", "web/flags/a")
+    tab.page.check("[value=text]")
+    tab.page.fill("#value-text", '{"state": "ENABLED",}')
+    tab.page.click("#value-save")
+    answer(tab, "Invalid JSON", False)
+    assert stored(cluster, "web/flags/a") is None
+
+
+def test_a_conflict_shows_the_changed_field_although_the_other_writer_has_indented(node, tab):
+    tab.page.set_viewport_size({"width": 390, "height": 768})
+    edit(tab, node, "a", json.dumps(LONG).encode())
+    put(node, "a", json.dumps({**LONG, "field 70": "theirs"}, indent=2).encode())
+    tab.page.click("#value-save")
+    tab.wait_for("#value-problem", "theirs")
+    assert tab.page.locator("#value-problem").evaluate("box => box.scrollHeight <= box.clientHeight")
+
+
+def test_a_switch_in_place_of_a_definition_is_not_called_invalid_json(node, tab):
+    edit(tab, node, "web/flags/a", b'{"state": "ENABLED", "variants": {"on": true}, "defaultVariant": "on"}')
+    tab.page.check("[value=off]")
+    tab.page.click("#value-save")
+    tab.wait_for("#question[open]", "is off for all users")
+    assert "JSON" not in tab.text("#question")
