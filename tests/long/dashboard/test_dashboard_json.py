@@ -91,12 +91,12 @@ def test_the_question_about_broken_json_says_where_and_cancel_leads_there(node, 
 
 def test_errors_are_located_where_python_finds_them(tab):
     """Python reports the start of a wrong word, number or string, and a browser can report the wrong character within it."""
-    random = Random(1)
+    chance = Random(1)
     whole = json.dumps({"a": [1, True, {"b": None}], "c": {}, "d": [False, 25]}, indent=1)
     texts = []
     for _ in range(300):
-        place = random.randrange(1, len(whole))
-        texts.append(whole[:place] + random.choice(["", ",", "x", "]", "}", ":"]) + whole[place + 1 :])
+        place = chance.randrange(1, len(whole))
+        texts.append(whole[:place] + chance.choice(["", ",", "x", "]", "}", ":"]) + whole[place + 1 :])
     script = """async (texts) => {
         const { syntaxErrorIn } = await import('./dashboard/json.js');
         return texts.map((text) => syntaxErrorIn(text)?.position ?? null);
