@@ -177,9 +177,8 @@ class Program:
         if response is not None:
             call.requests_count += 1
             marks["a call has travelled in a batch"] += 1
-            _, _, category, *_ = kind
-            marks["a lock was joined in a batch"] += category == "join"
-            marks["a lease was revoked in a batch"] += category == "revocation"
+            marks["a lock was joined in a batch"] += kind.category == "join"
+            marks["a lease was revoked in a batch"] += kind.category == "revocation"
             marks["a write in a batch was redirected"] += response.status == 307
         return response
 
