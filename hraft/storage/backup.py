@@ -5,19 +5,11 @@ A backup has the format of a snapshot file (docs/internals/disk-format.md).
 
 from __future__ import annotations
 
-import os
 import secrets
-import zlib
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterable
 from contextlib import suppress
-from gzip import BadGzipFile, GzipFile
-from io import BufferedReader
-from typing import IO
 from urllib.parse import quote
 
-from hraft import limits
-from hraft.errors import LogCorrupted
 from hraft.raft.types import Snapshot
 from hraft.storage.files import FileSystem, sync, sync_directory, write_all
 from hraft.storage.snapshots import SNAPSHOT_NAME, snapshot_name, verified
@@ -123,80 +115,3 @@ class BackupDirectory:
         for name in self._file_system.listdir(self._path):
             if name.endswith(_WRITING) and self._is_own(name.removesuffix(_WRITING)):
                 self._file_system.remove(f"{self._path}/{name}")
-
-
-# --- reading ----------------------------------------------------------------------------------------
-
-
-_HEADER_START = b'{"format":'
-_GZIP = b"\x1f\x8b"
-#: File formats that cannot be read as a backup. Maps the first bytes of such a file to an error message with advice.
-_FOREIGN = {
-    b"\x28\xb5\x2f\xfd": "is compressed with zstd; decompress it first",
-    b"\xfd7zXZ": "is compressed with xz; decompress it first",
-    b"BZh": "is compressed with bzip2; decompress it first",
-    b"PK\x03\x04": "is a zip file; unpack it first",
-    BOM_UTF16_LE: "was saved as UTF-16; save it as UTF-8",
-    BOM_UTF16_BE: "was saved as UTF-16; save it as UTF-8",
-}
-
-
-def is_original(path: str) -> bool:
-    """Return whether a file begins and ends like an unmodified backup.
-
-    If not, the file may have been compressed or saved by an editor, and `copy_original` can undo that.
-    """
-    with open(path, "rb") as file:
-        begin = file.read(1)
-        file.seek(-min(2, os.fstat(file.fileno()).st_size), os.SEEK_END)
-        return begin == b"{" and file.read() == b"}\n"
-
-
-def copy_original(source: BufferedReader | GzipFile, target: IO[bytes], name: str) -> None:
-    """Copy a backup from `source` to `target`, undoing gzip compression and the changes that text editors make.
-
-    Line endings are normalized, and byte order marks and empty lines are dropped. If nothing else was changed, the result has the
-    original bytes again, so the backup's checksum still applies. `name` is used in error messages. Raises LogCorrupted if the
-    file cannot be read.
-    """
-    begin = source.peek(8)
-    for signature, problem in _FOREIGN.items():
-        if begin.startswith(signature):
-            raise LogCorrupted(f"{name} {problem}")
-    if begin.startswith(_GZIP):
-        try:
-            copy_original(GzipFile(fileobj=source), target, name)
-        except (EOFError, BadGzipFile, zlib.error) as error:
-            raise LogCorrupted(f"{name}: the compressed file is damaged or incomplete: {error}") from error
-        return
-    if begin.startswith(BOM_UTF8):
-        source.read(len(BOM_UTF8))
-    # A long line is copied in parts, because a line of a damaged file may be larger than the available memory.
-    part = _read_header(source, name)
-    is_in_line = False
-    while part:
-        if kept := part.rstrip(b"\r\n"):
-            target.write(kept)
-            is_in_line = True
-        is_line_end = part.endswith(b"\n")
-        part = source.readline(limits.ENTRY_BYTES)
-        if is_in_line and (is_line_end or not part):
-            target.write(b"\n")
-            is_in_line = False
-
-
-def _read_header(source: BufferedReader | GzipFile, name: str) -> bytes:
-    """Return the first line that is not empty, or `b""` if there is none.
-
-    Raises LogCorrupted if the line cannot be a snapshot header. This rejects a wrong file before its lines are copied, which
-    matters because such a file may have no newlines and be larger than the available memory.
-    """
-    way_out = "pass a file that `hraft backup` wrote"
-    while line := source.readline(limits.ENTRY_BYTES):
-        if len(line) == limits.ENTRY_BYTES and not line.endswith(b"\n"):
-            raise LogCorrupted(f"{name}: line 1 has no end within {limits.ENTRY_BYTES} bytes; {way_out}")
-        if line.startswith(_HEADER_START):
-            return line
-        if line.rstrip(b"\r\n"):
-            raise LogCorrupted(f"{name}: line 1 is not the header of a snapshot; {way_out}")
-    return b""

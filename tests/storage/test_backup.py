@@ -2,14 +2,12 @@
 
 import errno
 import os
-from io import BufferedReader, BytesIO
 
 import pytest
 
-from hraft import limits
 from hraft.errors import StorageFailed
 from hraft.raft.types import Configuration, Snapshot
-from hraft.storage.backup import BackupDirectory, copy_original
+from hraft.storage.backup import BackupDirectory
 from hraft.storage.files import MemoryFileSystem
 from hraft.storage.snapshots import encode, snapshot_name
 
@@ -36,15 +34,6 @@ def test_the_error_for_a_directory_that_cannot_be_synced_advises_a_local_file_sy
 
     with pytest.raises(StorageFailed, match="use a local file system"):
         write_backup(Share())
-
-
-@pytest.mark.parametrize("length", range(14, 19))
-@pytest.mark.parametrize("end", [b"", b"\r\n", b"\r\n\r\n"])
-def test_a_line_that_is_copied_in_parts_stays_whole(monkeypatch, length, end):
-    monkeypatch.setattr(limits, "ENTRY_BYTES", 16)
-    lines = [b'{"format":1}', b"x" * length, b"y" * length]
-    copy_original(BufferedReader(BytesIO(b"\r\n".join(lines) + end)), target := BytesIO(), "b")
-    assert b"\n".join(lines) + b"\n" == target.getvalue()
 
 
 def test_a_new_backup_is_durable_before_an_old_one_is_removed():
