@@ -7,5 +7,5 @@
 - `outcomes`, `sessions`: Was a write executed, and what makes its retry safe?
 - `failures`: May a write be repeated? How long does a call pause, and when does it give up?
 - `clusters`, `endpoint_check`, `own_writes`: Which cluster is this, and may the client switch to it?
-- `scope`, `callbacks`, `event_log`: What cancels a call, how do the program's callbacks run, and what is logged?
+- `scope`, `event_log`: What cancels a call, and what is logged?
 """
