@@ -77,6 +77,14 @@ def test_a_search_finds_each_readable_match_once_in_any_case(monkeypatch, search
         assert max(len(page["kvs"]) for page in pages) <= min(limit, searched_count)
 
 
+def test_a_search_for_ss_finds_a_sharp_s():
+    """The upper case of "Straße" is "STRASSE"."""
+    site = GuardedSite()
+    site.node.put(SetMany((("web/Straße".encode(), b""),)))
+    [page] = search_pages(site, "contains=ss", "web")
+    assert ["web/Straße"] == [record["key"] for record in page["kvs"]]
+
+
 @pytest.mark.parametrize("query", ["contains=", "contains=secret", "contains=a&prefix=s"])
 def test_the_pages_of_a_search_do_not_depend_on_unreadable_keys(monkeypatch, query):
     monkeypatch.setattr(browse, "PAGE_KEYS_COUNT", 1)
