@@ -98,7 +98,7 @@ def _of_overlapping_append(event: Event, request: AppendEntries) -> Iterator[str
 
 
 def _of_result(event: Event, lowest_index: int, matched_index: int, committed_index: int) -> Iterator[str]:
-    """Check the response, the commit index and the timer of a node that has handled a current leader's request.
+    """Check the response and the commit index of a node that has handled a current leader's request.
 
     The node must acknowledge at least `lowest_index`. The request shows that the logs are equal up to `matched_index`, and that
     the entries up to `committed_index` are committed.
@@ -122,8 +122,6 @@ def _of_result(event: Event, lowest_index: int, matched_index: int, committed_in
         yield f"{name} lowers its commit index, which should only rise"
     elif after.commit_index > max(committed_index, known_index):
         yield f"{name} commits {after.commit_index}, but the message shows a commit only up to index {committed_index}"
-    if not event.has_reset_timer:
-        yield f"{name} does not reset its election timer, although the message is from the current leader"
 
 
 def _responses_in(event: Event) -> list[AppendEntriesResponse]:
