@@ -78,8 +78,13 @@ BUGS = {
         "2 of 4 votes",
     ),
     "half of the replicas": (solution_with("self.is_majority(replicas)", "replicas > len(self.peers) // 2"), "only 2 of 4 nodes"),
+    "half of the votes, and a later error with four nodes": (
+        solution_with("count > (len(self.peers) + 1) / 2", "count > len(self.peers) // 2")
+        + ASSERTS_SIZE.format(method="on_command"),
+        "the other half can elect one",
+    ),
     "no reset for a refused message": (LATE_RESET, "even a message that is refused"),
-    "a reset for an earlier term": (SOLUTION + TIMER_MISTAKES["an earlier term"], "for a message of an earlier term"),
+    "a reset for an earlier term": (SOLUTION + TIMER_MISTAKES["an earlier term"], "for an AppendEntries of an earlier term"),
     "no reset for a granted vote": (SOLUTION + TIMER_MISTAKES["no granted vote"], "when it grants its vote"),
     "a leader clears its vote": (
         SOLUTION + STEPS_DOWN.replace('self.role = "follower"', 'self.role, self.voted_for = "follower", None'),
