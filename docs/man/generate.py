@@ -23,7 +23,7 @@ from hraft.server.options import Options
 
 FOLDER = Path(__file__).resolve().parent
 DESCRIPTION = (
-    "Reads and changes the data of a hraft cluster, and manages its nodes. The options can also follow the command. "
+    "Reads and changes the data of an hraft cluster, and manages its nodes. The options can also follow the command. "
     "A DURATION is a number of seconds, or a time such as 90s, 5m, 1h30m or PT5M."
 )
 SEE_ALSO = "The documentation has docs/operating.md for operators, and docs/options.md with all environment variables."
