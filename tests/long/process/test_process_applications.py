@@ -50,7 +50,7 @@ def tell(get_response):
     def middleware(request):
         response = get_response(request)
         if response.status_code == 200:
-            response["Worker"], response["Age-Seconds"] = os.getpid(), settings.age_seconds
+            response["Worker"], response["Age-Seconds"] = os.getpid(), live_settings.age_seconds
         return response
     return middleware
 
