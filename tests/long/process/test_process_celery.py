@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import signal
 from collections import Counter
@@ -9,7 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.client_examples import DOCS
+from tests.support.client_examples import DOCS, example
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.programs import Program
 from tests.support.requirements import needs_library
@@ -193,6 +194,22 @@ def test_a_restore_repeats_no_run(cluster, keeps_running):
     with Program(cluster, "second", *BEAT, "--loglevel", "INFO") as second:
         wait_for_pulses(second)
     assert 1 == (first.log() + second.log()).count("due task bills")
+
+
+def test_the_second_beat_of_the_manual_logs_what_the_page_shows(cluster):
+    [session] = re.findall(r"```console\n\$ (.*?)```", (DOCS / "libraries.md").read_text("utf-8"), re.DOTALL)
+    command, waiting, elected, sending = session.splitlines()
+    cluster.start(1)
+    (cluster.folder / "app.py").write_text(example("libraries.md", "memory://"))
+    with Program(cluster, "first", *command.split()) as first:
+        wait_until(lambda: elected in first.log(), "the first beat is elected")
+        with Program(cluster, "second", *command.split()) as second:
+            wait_until(lambda: re.search(waiting.replace("web1:4711", ".*"), second.log()), "the second beat waits")
+
+            first.process.send_signal(signal.SIGINT)
+
+            wait_until(lambda: elected in second.log(), "the second beat is elected")
+            wait_until(lambda: sending in second.log(), "the second beat sends the task")
 
 
 #: The task is decorated before the pool forks. While a job runs, the description of its lock is the period.
