@@ -36,7 +36,7 @@ async def main():
         assert (await index()).page_size == 30
 asyncio.run(main())
 """,
-    "JsonResponse": "assert settings.value.page_size == 30",
+    "JsonResponse": "assert live_settings.value.page_size == 30",
     "HraftProvider": "assert has_checkout(7, 'ann@example.org')",
     "def bill": WITH_CLIENT.format("bill(client, work) is None"),
     "def run_daily": WITH_CLIENT.format("run_daily(client, 'backup', datetime.datetime(2027, 3, 1), work)"),
