@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import atexit
 import os
 from collections.abc import Callable, Sized
 from functools import partial
 from time import time
-
-from twisted.internet.interfaces import IReactorTime
+from typing import Any
 
 from hraft.cluster_identity import ClusterClaim
 from hraft.errors import HraftError, format_error
@@ -23,7 +21,6 @@ from hraft.node_status import BackupStatus
 from hraft.server.capacity import connections_limit
 from hraft.server.lease_expiry import LeaseClock
 from hraft.server.monitoring import Monitoring
-from hraft.server.process.fatal_exit import EXIT_FLUSH_SECONDS
 from hraft.server.process.log_file import LogFile
 from hraft.server.process.memory_limit import MemoryShares
 from hraft.server.security import NodeCertificates
@@ -40,14 +37,15 @@ class HttpApi:
     """The site of a node, and its access log. The site stays the same when the API behind it changes."""
 
     def __init__(
-        self, clock: IReactorTime, memory: MemoryShares, files_count: int, monitoring: Monitoring, certificates: NodeCertificates
+        self, reactor: Any, memory: MemoryShares, files_count: int, monitoring: Monitoring, certificates: NodeCertificates
     ) -> None:
+        self._reactor = reactor
         self._monitoring = monitoring
         self._certificates = certificates
         #: The last response of each node at --join, by address, for the dashboard.
         self.join_answers: dict[str, str] = {}
         self.startup = StartupApi(self.join_answers)
-        self.site = HttpSite(self.startup, clock, connections_limit(memory, files_count), Admission([PATTERNS]))
+        self.site = HttpSite(self.startup, reactor, connections_limit(memory, files_count), Admission([PATTERNS]))
         self.site.memory.limit_bytes = min(self.site.memory.limit_bytes, memory.buffer_bytes)
         self._access_log: LogFile | None = None
         #: The callbacks that observe HTTP requests. The access log and /v1/requests register theirs here.
@@ -65,7 +63,7 @@ class HttpApi:
             raise HraftError(f"--access-log: {format_error(error)}") from error
         self._access_log = LogFile(file)
         self._observers.append(access_log(self._access_log.write, time))
-        atexit.register(self._access_log.finish, EXIT_FLUSH_SECONDS)
+        self._access_log.finish_before_exit(self._reactor)
 
     def reopen_access_log(self) -> None:
         if self._access_log is not None:

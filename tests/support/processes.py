@@ -146,11 +146,11 @@ class Node:
         """Return whether the current process is running."""
         return self.process is not None and self.process.poll() is None
 
-    def is_listening(self) -> bool:
-        """Return whether the HTTP port accepts connections."""
+    def is_listening(self, port: int | None = None) -> bool:
+        """Return whether a port accepts connections, by default the HTTP port."""
         with socket.socket() as probe:
             probe.settimeout(1.0)
-            return probe.connect_ex(("127.0.0.1", self.http_port)) == 0
+            return probe.connect_ex(("127.0.0.1", port or self.http_port)) == 0
 
     def send_signal(self, number: int) -> None:
         """Send a signal to the current process."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import io
 import os
 import select
@@ -14,6 +15,7 @@ from typing import Any
 
 from hraft.errors import printable
 from hraft.operating_system.files import O_BINARY
+from hraft.server.process.fatal_exit import EXIT_FLUSH_SECONDS
 
 #: The maximum number of log lines that are buffered while writes to the log block. Further lines are dropped.
 LOG_BACKLOG_LINES_COUNT = 1000
@@ -68,6 +70,18 @@ class LogFile(io.TextIOBase):
         finished = Event()
         self._jobs.put(finished.set)
         return finished.wait(timeout_seconds)
+
+    def finish_before_exit(self, reactor: Any) -> None:
+        """Make the process wait up to EXIT_FLUSH_SECONDS for the queued lines when it ends."""
+
+        def finish_at_shutdown() -> None:
+            if not self.finish(EXIT_FLUSH_SECONDS):
+                atexit.unregister(self.finish)  # The log is blocked, so a second wait would only delay the exit.
+
+        # After SIGTERM or Ctrl-C, `twist` stops the reactor and then kills itself with the same signal, which skips `atexit`.
+        reactor.addSystemEventTrigger("after", "shutdown", finish_at_shutdown)
+        # If the start fails, the reactor never runs.
+        atexit.register(self.finish, EXIT_FLUSH_SECONDS)
 
     def reopen(self) -> None:
         """Have the writer thread reopen the file by its path, as is needed after logrotate has moved it. Does not wait."""

@@ -8,8 +8,10 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 from threading import Event
+from types import SimpleNamespace
 
 import pytest
+from twisted.internet.testing import MemoryReactorClock
 
 from hraft.server.process.log_file import LOG_BACKLOG_LINES_COUNT, LogFile
 from tests.support.requirements import needs_linux, needs_posix
@@ -59,6 +61,23 @@ def test_full_pipe_only_delays_the_log(pipe: Pipe) -> None:
         pipe.log.write(line)
     assert not pipe.log.finish(0.0)
     assert pipe.read(300_000) == "".join(lines)
+
+
+def test_a_blocked_log_delays_the_exit_only_once(pipe, monkeypatch):
+    """Process 1 of a container survives the signal that `twist` sends to itself, so it runs its exit handlers, too."""
+    exit_handlers = {}
+    fake_atexit = SimpleNamespace(register=exit_handlers.__setitem__, unregister=exit_handlers.pop)
+    monkeypatch.setattr("hraft.server.process.log_file.atexit", fake_atexit)
+    monkeypatch.setattr("hraft.server.process.log_file.EXIT_FLUSH_SECONDS", 0.0)
+    reactor = MemoryReactorClock()
+    pipe.log.write("x" * 300_000)
+    pipe.log.finish_before_exit(reactor)
+    assert [pipe.log.finish] == list(exit_handlers)
+
+    [(at_shutdown, _, _)] = reactor.triggers["after"]["shutdown"]
+    at_shutdown()
+
+    assert {} == exit_handlers
 
 
 @pytest.mark.scenario("O7")
