@@ -210,9 +210,11 @@ def _probing(node: Node) -> Iterator[list[float]]:
 
     thread = Thread(target=probe)
     thread.start()
-    yield answers_ms
-    enough.set()
-    thread.join()
+    try:
+        yield answers_ms
+    finally:
+        enough.set()
+        thread.join()
 
 
 def _shown(loaded: Loaded) -> str:
