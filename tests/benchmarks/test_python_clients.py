@@ -1,4 +1,4 @@
-"""The ratios that docs/performance.md shows."""
+"""The ratios that `python -m benchmarks compare` prints for the Python clients."""
 
 from benchmarks.client_calls import Rate
 from benchmarks.python_clients import ClientRow, beside_consul, ratios, table
