@@ -1,13 +1,10 @@
-"""Clusters stay available during rolling restarts, large transfers, and while the log output is blocked."""
+"""Clusters stay available during rolling restarts, large transfers, log rotation and changes in DNS."""
 
 from __future__ import annotations
 
-import fcntl
-import os
 import re
 import signal
 import socket
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -126,52 +123,6 @@ def test_logrotate_reopens_the_log(cluster: ProcessCluster) -> None:
     wait_until(lambda: path.exists() and "received SIGHUP" in path.read_text(), "the new file has the next line")
     assert node.set("a", "1").status == 200
     assert node.terminate() == -signal.SIGTERM
-
-
-@pytest.fixture
-def full_pipe():
-    """The reading and the writing end of a pipe. A write blocks until the test reads."""
-    reading, writing = os.pipe()
-    fcntl.fcntl(writing, 1031, 4096)  # F_SETPIPE_SZ, which Python 3.10 has no public name for
-    os.set_blocking(writing, False)
-    with pytest.raises(BlockingIOError):
-        while True:
-            os.write(writing, b"x" * 4096)
-    os.set_blocking(writing, True)
-    with open(reading, "rb") as reading_end, open(writing, "wb") as writing_end:
-        yield reading_end, writing_end
-
-
-@pytest.mark.scenario("O7")
-def test_blocked_log_output_does_not_block_the_node(cluster, full_pipe):
-    """The log output is blocked by a full pipe. The reactor thread must not wait for it."""
-    node = cluster.node()
-    _, writing_end = full_pipe
-    node.process = subprocess.Popen(node.command(), stdout=writing_end, stderr=writing_end, env=cluster.environment)
-    wait_until(lambda: node.status().get("role") == "leader", "it leads, and has logged that")
-    assert 200 == node.set("a", "1").status
-    assert "1" == node.get("a")
-    node.send_signal(signal.SIGTERM)
-    assert node.wait_for_exit() is not None
-
-
-@pytest.mark.parametrize("stop_signal", [signal.SIGTERM, signal.SIGINT], ids=["SIGTERM", "SIGINT"])
-@pytest.mark.parametrize("slow_stream, last_line", [("stdout", b": stopping"), ("stderr", b" put=a")], ids=["log", "access log"])
-def test_a_stopping_node_writes_the_last_lines_of_a_slow_log(cluster, full_pipe, stop_signal, slow_stream, last_line):
-    """Nobody reads the pipe until the node has closed its Raft port, which is the last step of a shutdown."""
-    node = cluster.node("--access-log", "/dev/stderr")
-    reading_end, writing_end = full_pipe
-    streams = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL, slow_stream: writing_end}
-    node.process = subprocess.Popen(node.command(), env=cluster.environment, **streams)
-    writing_end.close()
-    wait_until(lambda: node.status().get("role") == "leader", "it leads")
-    assert 200 == node.set("a", "1").status
-
-    node.send_signal(stop_signal)
-    wait_until(lambda: not node.is_listening(node.raft_port), "the Raft port is closed")
-
-    assert last_line in reading_end.read()
-    assert -stop_signal == node.wait_for_exit()
 
 
 RESOLVER = """

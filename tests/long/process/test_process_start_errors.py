@@ -6,7 +6,6 @@ The exit status is 1 if the next start may succeed, and 78 if an operator has to
 from __future__ import annotations
 
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -15,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.pid_namespace import as_process_1, pid_of_process_1
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
-from tests.support.requirements import require
 
 
 def refused(cluster: ProcessCluster, *arguments: str) -> tuple[int, str]:
@@ -80,15 +79,12 @@ runpy.run_module({program[0]!r}, run_name="__main__")
 @pytest.mark.parametrize("program", [("twisted", "hraft"), ("hraft", "serve")])
 def test_process_1_ends_on_sigterm_while_it_starts(cluster: ProcessCluster, tmp_path: Path, program: tuple[str, str]) -> None:
     """In a container, a signal without a handler is lost. The start hangs here, because the access log is a pipe."""
-    unshare = ["unshare", "--pid", "--kill-child"]
-    is_allowed = shutil.which("unshare") and subprocess.run([*unshare, "true"], capture_output=True).returncode == 0
-    require("namespaces", is_allowed, "run the tests as root on Linux")
+    unshare = as_process_1()
     os.mkfifo(tmp_path / "pipe")
     command = [*unshare, sys.executable, "-m", *program, "--inmem", f"--access-log={tmp_path / 'pipe'}"]
     with subprocess.Popen(command, env=cluster.environment, stdin=subprocess.DEVNULL) as parent:
         try:
-            children = Path(f"/proc/{parent.pid}/task/{parent.pid}/children")
-            node_pid = int(wait_until(children.read_text, "the node runs"))
+            node_pid = pid_of_process_1(parent)
             # The log has a thread of its own, which is started after all imports.
             wait_until(lambda: len(os.listdir(f"/proc/{node_pid}/task")) > 1, "the node is starting")
             os.kill(node_pid, signal.SIGTERM)
