@@ -30,7 +30,7 @@ def full_pipe():
 
 
 def note_waits(cluster, timeout_seconds):
-    """Return a file that gets a line each time a node of the cluster starts to wait for the pipe."""
+    """Return a file that gets a line with the timeout each time a node of the cluster starts to wait for the pipe."""
     waits_file = cluster.folder / "waits"
     twist_options = cluster.twist[len(TWIST) :]
     cluster.twist = [sys.executable, str(NOTING_TWIST), str(waits_file), str(timeout_seconds), *twist_options]
@@ -70,6 +70,7 @@ def test_a_stopping_node_writes_the_last_lines_of_a_slow_log(cluster, full_pipe,
     assert not node.is_listening(node.raft_port)
     assert last_line in reading_end.read()
     assert -stop_signal == node.wait_for_exit()
+    assert "5 s\n" == waits_file.read_text()
 
 
 def test_process_1_waits_only_once_for_a_blocked_log(cluster, full_pipe):
@@ -83,4 +84,4 @@ def test_process_1_waits_only_once_for_a_blocked_log(cluster, full_pipe):
     os.kill(pid_of_process_1(node.process), signal.SIGTERM)
 
     assert 0 == node.wait_for_exit()
-    assert "waiting\n" == waits_file.read_text()
+    assert "5 s\n" == waits_file.read_text()

@@ -2,7 +2,8 @@
 
     python twist_noting_log_waits.py WAITS_FILE TIMEOUT_SECONDS [arguments of twist]
 
-The timeout replaces the node's own, so that the result of a test doesn't depend on the speed of the machine.
+The line says how long the node wanted to wait. It really waits for TIMEOUT_SECONDS, so that the result of a test doesn't depend
+on the speed of the machine.
 """
 
 import os
@@ -21,7 +22,7 @@ def main(waits_path, timeout_seconds, *twist_arguments):
         if not stat.S_ISFIFO(os.fstat(log.fileno()).st_mode):
             return real_finish(log, node_timeout_seconds)
         with open(waits_path, "a") as waits:
-            waits.write("waiting\n")
+            waits.write(f"{node_timeout_seconds:g} s\n")
         return real_finish(log, float(timeout_seconds))
 
     LogFile.finish = finish
