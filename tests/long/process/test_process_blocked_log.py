@@ -19,7 +19,7 @@ NOTING_TWIST = Path(__file__).with_name("twist_noting_log_waits.py")
 def full_pipe():
     """The reading and the writing end of a pipe. A write blocks until the test reads."""
     reading, writing = os.pipe()
-    fcntl.fcntl(writing, 1031, 4096)  # F_SETPIPE_SZ, which Python 3.10 has no public name for
+    fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, 4096)
     os.set_blocking(writing, False)
     with pytest.raises(BlockingIOError):
         while True:
@@ -30,7 +30,7 @@ def full_pipe():
 
 
 def note_waits(cluster, timeout_seconds):
-    """Return a file that gets a line with the timeout each time a node of the cluster starts to wait for the pipe."""
+    """Make the cluster start its nodes with `twist_noting_log_waits.py`. Return the file in which they note their waits."""
     waits_file = cluster.folder / "waits"
     twist_options = cluster.twist[len(TWIST) :]
     cluster.twist = [sys.executable, str(NOTING_TWIST), str(waits_file), str(timeout_seconds), *twist_options]
