@@ -155,6 +155,40 @@ def run_in_uvicorn(app):
     Server(uvicorn.Config(app, port=0)).run()
 
 
+def run_in_trio(main):
+    """Run `main(client)` in a cancel scope, which SIGUSR1 cancels."""
+    import trio
+
+    from hraft import BlockingClient
+
+    async def cancel_at_signal(scope):
+        with trio.open_signal_receiver(signal.SIGUSR1) as signals:
+            await anext(signals)
+        scope.cancel()
+        note("reacted")
+
+    async def host(client):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cancel_at_signal, nursery.cancel_scope)
+            await main(client)
+            nursery.cancel_scope.cancel()
+
+    with BlockingClient() as client:
+        trio.run(host, client)
+
+
+def run_in_celery(task, **limits):
+    """Run a task once in a real worker with a child process. The time limits apply only to the first program."""
+    from celery import Celery, signals
+
+    app = Celery(broker="memory://")
+    signals.worker_shutting_down.connect(lambda **_: note("reacted"), weak=False)
+    if ROLE != "first":
+        limits = {}
+    task.apply_async(**limits)
+    app.worker_main(["worker", "--concurrency", "1", "--without-mingle", "--without-gossip"])
+
+
 class OutputPipeline:
     """A Scrapy pipeline that works from the opening of its output until the end of its closing upload."""
 

@@ -21,6 +21,11 @@ CANCELLATION = "cancellation"
 MAX_TIME = "max-time"
 SIGINT = "SIGINT"
 SIGTERM = "SIGTERM"
+SIGKILL = "SIGKILL"
+GROUP_SIGKILL = "SIGKILL for the group"
+#: Celery raises an exception in its task, and `subprocess.run` then sends SIGKILL to hraft.
+TIME_LIMIT = "time limit"
+KILLING_TRIGGERS = (SIGKILL, GROUP_SIGKILL, TIME_LIMIT)
 PROCESS_TRIGGERS = (SECOND_RUN, SIGINT, SIGTERM)
 TASK_TRIGGERS = (*PROCESS_TRIGGERS, CANCELLATION)
 
@@ -61,11 +66,34 @@ def shell_program(script):
     return f"import os\nfrom exclusive_work import PERIOD\nos.execvp('sh', ['sh', '-c', {script!r}, 'sh', PERIOD])"
 
 
-def hraft_program(page, words, job, options=""):
-    """Return a program that runs the command line with these words, for another job. The options override those of the page."""
+def hraft_script(page, words, job, options=""):
+    """Return the page's command line with these words, for another job. The options override those of the page."""
     [line] = [line for line in commands(page, words).splitlines() if words in line]
     hraft = line.partition(" -- ")[0]
-    return shell_program(f"exec {PYTHON} -m {hraft} --ttl {TTL_SECONDS} {options} -- {job}")
+    return f"exec {PYTHON} -m {hraft} --ttl {TTL_SECONDS} {options} -- {job}"
+
+
+def lock_script(job=JOB, options=""):
+    return hraft_script("locks.md", "--max-time 1h -- ", job, options)
+
+
+def once_script(job=JOB, options=""):
+    return hraft_script("jobs.md", "-- ./send-bills", job, f'--period "$1" {options}')
+
+
+def celery_recipe(script, limit_name):
+    """Return the recipe of a Celery task that runs a script with `subprocess.run`, and that has this time limit."""
+    source = f"""
+        import subprocess
+        from celery import shared_task
+
+        @shared_task
+        def run_script():
+            subprocess.run(["sh", "-c", {script!r}, "sh", PERIOD], check=True)
+
+        run_in_celery(run_script, {limit_name}=8)
+    """
+    return Recipe(program(source), (TIME_LIMIT,), libraries=("celery",))
 
 
 LOCK_BLOCK = example("locks.md", 'print("held:"')
@@ -82,11 +110,13 @@ CAMPAIGN = example("elections.md", 'election.campaign("web1:8000")')
 LEAD = example("elections.md", "def lead")
 SCHEDULER = example("libraries.md", "AsyncIOScheduler")
 EXCLUSIVE = example("application-servers.md", "class Exclusive(")
+TRIO = example("application-servers.md", "import trio")
+CHARGE_RENT = example("locks.md", "def charge_rent")
 #: The examples that the programs below are made of.
 EXAMPLES = (
     *(LOCK_BLOCK, LOCK_DECORATOR, ASYNC_LOCK_BLOCK, NOTEBOOK, BLOCKING_WORK),
     *(ONCE_BLOCK, ONCE_DECORATOR, BILL, RUN_DAILY, RUN_UNLESS_BUSY),
-    *(CAMPAIGN, LEAD, SCHEDULER, EXCLUSIVE),
+    *(CAMPAIGN, LEAD, SCHEDULER, EXCLUSIVE, TRIO, CHARGE_RENT),
 )
 
 BLOCKING_LEAD = re.sub("async |await ", "", LEAD).replace("from asyncio", "from time")
@@ -100,6 +130,13 @@ TWISTED_IMPORTS = """
     from twisted.internet.threads import deferToThread
     from hraft import TwistedClient
 """
+DJANGO_DATABASE = """
+    from django.conf import settings
+
+    settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+"""
+#: `timeout` moves the job to a process group of its own, which a signal for the group of hraft does not reach.
+JOB_IN_OWN_GROUP = f"timeout 1h {JOB}"
 SPIDER = """
 import scrapy
 
@@ -296,22 +333,50 @@ RECIPES = {
         PROCESS_TRIGGERS,
         is_endless=True,
     ),
-    "hraft lock": Recipe(
-        hraft_program("locks.md", "--max-time 1h -- ", JOB),
+    "trio": Recipe(
+        program(
+            TRIO,
+            """
+            async def main(client):
+                async with locked(client, "web/locks/work"):
+                    await trio.to_thread.run_sync(work)
+
+            run_in_trio(main)
+            """,
+        ),
+        (SECOND_RUN, SIGTERM, CANCELLATION),
+        libraries=("trio",),
+    ),
+    # The work is part of the commit, which must happen under the lock. It fails afterwards, so that the second program runs too.
+    "charge_rent": Recipe(
+        program(
+            DJANGO_DATABASE,
+            replaced(
+                replaced(CHARGE_RENT, "from shop.models import Bill", ""),
+                "Bill.objects.create(account_id=1)",
+                "transaction.on_commit(work_and_fail)",
+            ),
+            """
+            def work_and_fail():
+                work()
+                raise RuntimeError("the period stays open")
+
+            run_in_celery(charge_rent)
+            """,
+        ),
         PROCESS_TRIGGERS,
+        libraries=("celery", "django"),
     ),
-    "hraft lock with a short time": Recipe(
-        hraft_program("locks.md", "--max-time 1h -- ", JOB, "--max-time 8s"),
-        (MAX_TIME,),
-    ),
-    "hraft once": Recipe(
-        hraft_program("jobs.md", "-- ./send-bills", JOB, '--period "$1"'),
-        PROCESS_TRIGGERS,
-    ),
-    "hraft once with a short time": Recipe(
-        hraft_program("jobs.md", "-- ./send-bills", JOB, '--period "$1" --max-time 8s'),
-        (MAX_TIME,),
-    ),
+    "hraft lock": Recipe(shell_program(lock_script()), (*PROCESS_TRIGGERS, SIGKILL)),
+    "hraft lock with a short time": Recipe(shell_program(lock_script(options="--max-time 8s")), (MAX_TIME,)),
+    "hraft lock with timeout": Recipe(shell_program(lock_script(JOB_IN_OWN_GROUP)), (GROUP_SIGKILL,), programs=("timeout",)),
+    "hraft lock in Celery with a soft limit": celery_recipe(lock_script(), "soft_time_limit"),
+    "hraft lock in Celery with a hard limit": celery_recipe(lock_script(), "time_limit"),
+    "hraft once": Recipe(shell_program(once_script()), (*PROCESS_TRIGGERS, SIGKILL)),
+    "hraft once with a short time": Recipe(shell_program(once_script(options="--max-time 8s")), (MAX_TIME,)),
+    "hraft once with timeout": Recipe(shell_program(once_script(JOB_IN_OWN_GROUP)), (GROUP_SIGKILL,), programs=("timeout",)),
+    "hraft once in Celery with a soft limit": celery_recipe(once_script(), "soft_time_limit"),
+    "hraft once in Celery with a hard limit": celery_recipe(once_script(), "time_limit"),
     "curl": Recipe(
         shell_program(curl_script()),
         PROCESS_TRIGGERS,
@@ -324,7 +389,7 @@ RECIPES = {
         libraries=("scrapy",),
     ),
     "Scrapy command": Recipe(
-        hraft_program("application-servers.md", "-- scrapy crawl books", f"{PYTHON} -m scrapy crawl books"),
+        shell_program(hraft_script("application-servers.md", "-- scrapy crawl books", f"{PYTHON} -m scrapy crawl books")),
         PROCESS_TRIGGERS,
         libraries=("scrapy",),
     ),

@@ -16,11 +16,14 @@ import pytest
 from tests.long.process.exclusive_work_cases import (
     CANCELLATION,
     EXAMPLES,
+    GROUP_SIGKILL,
+    KILLING_TRIGGERS,
     MISTAKES,
     RECIPES,
     SCRAPY_PROJECT,
     SECOND_RUN,
     SIGINT,
+    SIGKILL,
     SIGTERM,
 )
 from tests.support.client_examples import examples
@@ -53,13 +56,17 @@ class Worker(Program):
         assert self.has(event), self.log()
 
     def interrupt(self, trigger):
-        """Cause the trigger. `hraft` causes that of `--max-time` itself."""
+        """Cause the trigger. The program itself causes those of time limits."""
         if trigger == CANCELLATION:
             self.process.send_signal(signal.SIGUSR1)
         elif trigger == SIGINT:
             os.killpg(self.process.pid, signal.SIGINT)  # as Ctrl-C does
         elif trigger == SIGTERM:
             self.process.terminate()
+        elif trigger == SIGKILL:
+            self.process.kill()
+        elif trigger == GROUP_SIGKILL:
+            os.killpg(self.process.pid, signal.SIGKILL)
 
 
 class Holder:
@@ -107,19 +114,22 @@ def harm_of(cluster, recipe, trigger):
             second.let_work_end()
             holder = Holder(node, second)
             wait_until(lambda: holder.lease() or second.has("began"), "the second program waits or works")
-            if trigger in (CANCELLATION, SIGINT, SIGTERM):
+            if trigger in (CANCELLATION, SIGINT, SIGTERM, SIGKILL, GROUP_SIGKILL):
                 assert not first.has("reacted"), first.log()
                 assert not first.has("ended"), first.log()
                 assert not first.has_exited(), first.log()
                 first.interrupt(trigger)
             is_deferred = trigger == SIGTERM and recipe.defers_sigterm
-            if trigger != SECOND_RUN and not is_deferred:
+            if trigger in KILLING_TRIGGERS:
+                second.wait_for("began")  # The first program's work does not end by itself, so it has to be stopped.
+            elif trigger != SECOND_RUN and not is_deferred:
                 wait_until(lambda: first.has("reacted") or first.has_exited(), "the first program reacts or exits")
 
             # A lock that is released or no longer renewed lets the second program in. Only a renewal shows that it is kept.
             wait_until(lambda: second.has("began") or holder.has_renewed(), "the second program works, or the lock is kept")
             first.let_work_end()
-            wait_until(lambda: first.has("ended") or first.has_exited(), "the first program's work ends")
+            if trigger not in KILLING_TRIGGERS:
+                wait_until(lambda: first.has("ended") or first.has_exited(), "the first program's work ends")
             if trigger == SECOND_RUN and recipe.is_endless:
                 first.interrupt(SIGINT)
             second.wait_for("ended")
@@ -146,7 +156,5 @@ def test_work_outside_its_lock_is_detected(cluster, recipe, trigger):
 
 @pytest.mark.parametrize("page", ["locks.md", "jobs.md", "elections.md", "libraries.md", "application-servers.md"])
 def test_each_example_with_exclusive_work_has_a_case(page):
-    # The tests of decorators run the Celery task, and tests/release runs the recipe for trio.
-    elsewhere = "@shared_task|import trio"
     exclusive = [source for source in examples(page) if re.search(r"\.(lock|once|elect)\(", source)]
-    assert [] == [source for source in exclusive if source not in EXAMPLES and not re.search(elsewhere, source)]
+    assert [] == [source for source in exclusive if source not in EXAMPLES]
