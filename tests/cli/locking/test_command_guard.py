@@ -93,6 +93,7 @@ def guarded(has_inherited_children=False):
 def stop(machine, command):
     """Let hraft die, and return the pids that the guard signals."""
     machine.end(HRAFT)
+    command.scan(in_all_sessions=True)
     command.terminate()
     command.kill()
     return machine.signalled()
@@ -129,7 +130,8 @@ def test_the_children_of_a_later_process_with_the_pid_of_hraft_are_spared(machin
     machine.processes[HRAFT] = Entry(INIT, start=200)
     machine.processes[OTHER] = Entry(HRAFT, start=201)
     command.track()
-    assert {FIRST} == stop(machine, command)
+    command.kill()
+    assert {FIRST} == machine.signalled()
 
 
 def test_a_listed_child_whose_pid_has_been_reused_is_spared(machine, monkeypatch):
@@ -162,10 +164,21 @@ def test_a_process_that_was_seen_to_exit_is_forgotten(machine):
 def test_a_new_orphan_with_the_mark_is_stopped(machine, tracks_count):
     """After SIGKILL for a process group, init can adopt an orphan just before the guard sees that hraft has died."""
     command = guarded()
-    machine.processes[OTHER] = Entry(INIT, environ=MARKED)
+    machine.processes[OTHER] = Entry(INIT, session=OTHER, environ=MARKED)
     for _ in range(tracks_count):
         command.track()
     assert {FIRST, OTHER} == stop(machine, command)
+
+
+@pytest.mark.parametrize(("session", "expected"), [(5, {OTHER}), (OTHER, set())])
+def test_a_marked_orphan_that_appears_after_the_death_must_be_in_a_session_of_the_command(machine, session, expected):
+    command = guarded()
+    machine.end(HRAFT)
+    command.scan(in_all_sessions=True)
+    machine.end(FIRST)
+    machine.processes[OTHER] = Entry(INIT, session=session, environ=MARKED)
+    command.kill()
+    assert expected == machine.signalled()
 
 
 def test_a_marked_process_that_init_has_had_for_a_while_is_spared(machine):
