@@ -117,6 +117,13 @@ def test_the_permission_to_delete_is_checked_by_a_dry_run(monkeypatch):
 # --- checking ---------------------------------------------------------------------------------------
 
 
+def test_a_check_with_an_empty_file_does_not_advise_pruning(node):
+    node.set({"p/name": "a", "p/db/port": "many", "p/old": "1"})
+    result, _ = node.imports({}, *MODEL, "--dry-run")
+    assert "it is only in the store, and `hraft del` deletes it" in result.stderr
+    assert "--prune" not in result.stderr
+
+
 def test_every_wrong_and_unknown_key_is_named_without_its_value(node):
     node.set({"p/old": "SECRET", "p/db/port": "SECRET"})
     revision = node.revision
