@@ -192,6 +192,29 @@ def test_a_second_difference_is_announced_and_shown_on_request(node, tab):
         tab.wait_for("#value-history", text)
 
 
+def test_the_history_shows_the_changed_field_of_a_value_that_was_also_indented(node, tab):
+    fields = {f"field {number}": "same" for number in range(80)}
+    put(node, "db", json.dumps(fields).encode())
+    open_history(tab, "db")
+    tab.page.click("#value-indent")
+    indented = tab.page.input_value("#value-text")
+    tab.page.fill("#value-text", indented.replace('"field 70": "same"', '"field 70": "edited"'))
+    save(tab)
+    open_history(tab, "db")
+    assert '"field 70":"edited"' in tab.text("#value-history")
+    assert "More differs" not in tab.text("#value-history")
+    tab.page.locator("#value-history summary:text-is('Show in full')").first.click()
+    tab.wait_for("#value-history", '"field 70": "edited"')
+
+
+def test_the_history_shows_a_change_of_white_space_alone(node, tab):
+    fields = {f"field {number}": "same" for number in range(80)}
+    text = json.dumps(fields)
+    put(node, "db", text.encode(), text.replace('"field 70": ', '"field 70" :').encode())
+    open_history(tab, "db")
+    assert '"field 70" :"same"' in tab.text("#value-history")
+
+
 def test_a_stray_keystroke_does_not_discard_a_restored_binary_value(node, tab):
     put(node, "logo", b"\xff", b"x")
     open_history(tab, "logo")
