@@ -1,0 +1,245 @@
+"""Rules with dates, tuples, sets and mappings, through the real SDK and a real node.
+
+The expected values are computed in plain Python, because the evaluator's library is what misreads these types. The library serves
+as the oracle only for the splits, which must keep the users that they had without any conversion.
+"""
+
+import json
+import operator
+from collections import OrderedDict, namedtuple
+from collections.abc import Mapping
+from datetime import date, datetime, timedelta, timezone
+from enum import Enum
+from importlib.util import find_spec
+from ipaddress import ip_address
+from itertools import product
+from types import MappingProxyType
+from uuid import UUID
+
+import pytest
+
+from tests.support.real_node import client, node  # noqa: F401
+from tests.support.requirements import require
+
+require("openfeature", find_spec("openfeature"), 'pip install -e ".[openfeature]"')
+
+from openfeature import api  # noqa: E402
+from openfeature.contrib.tools.flagd.core import FlagdCore  # noqa: E402
+from openfeature.evaluation_context import EvaluationContext  # noqa: E402
+
+from hraft.contrib.openfeature import HraftProvider  # noqa: E402
+
+UTC = timezone.utc
+TOKYO = timezone(timedelta(hours=9))
+NEW_YEAR = datetime(2025, 1, 1, tzinfo=UTC)
+PAST = datetime(2020, 6, 1, tzinfo=UTC)
+FUTURE = datetime(2999, 6, 1, tzinfo=UTC)
+ORDERINGS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+IT = {"var": "it"}
+NOW = {"var": "$flagd.timestamp"}
+Version = namedtuple("Version", "major minor")
+
+
+def definition(rule):
+    return {"state": "ENABLED", "variants": {"true": True, "false": False}, "defaultVariant": "false", "targeting": rule}
+
+
+@pytest.fixture
+def flag(client):  # noqa: F811
+    """Return a function that stores a rule, and returns the check of that flag. A check returns None after an error."""
+    provider = HraftProvider(client, "web/flags/")
+    api.set_provider_and_wait(provider)
+
+    def check(**attributes):
+        details = api.get_client().get_boolean_details("f", False, EvaluationContext("ann", attributes))
+        return None if details.error_code else details.value
+
+    def store(rule):
+        client.put("web/flags/f", json.dumps(definition(rule)))
+        provider.sync()
+        return check
+
+    yield store
+    api.clear_providers()
+
+
+@pytest.mark.parametrize(
+    ("text", "edge"),
+    [
+        ("2025-01-01", NEW_YEAR),
+        ("2025-01-01T00:00:00Z", NEW_YEAR),
+        ("2025-01-01T00:00:00.500Z", NEW_YEAR + timedelta(seconds=0.5)),
+        ("2025-01-01T00:00:00+09:00", datetime(2025, 1, 1, tzinfo=TOKYO)),
+    ],
+)
+def test_a_datetime_and_the_text_of_a_date_are_ordered_by_time(flag, text, edge):
+    distances = [timedelta(seconds=seconds) for seconds in (-9e7, -3600, -0.5, 0, 0.5, 3600, 9e7)]
+    moments = [(edge + distance).astimezone(zone) for distance, zone in product(distances, (UTC, TOKYO))]
+    for name, compare in ORDERINGS.items():
+        check = flag({name: [IT, text]})
+        assert [compare(moment, edge) for moment in moments] == [check(it=moment) for moment in moments]
+        check = flag({name: [text, IT]})
+        assert [compare(edge, moment) for moment in moments] == [check(it=moment) for moment in moments]
+
+
+@pytest.mark.parametrize("edge", [date(2025, 1, 1), datetime(2025, 1, 1)])
+def test_a_date_and_a_naive_datetime_are_ordered_too(flag, edge):
+    values = [edge + timedelta(days=days) for days in (-400, -1, 0, 1, 400)]
+    for name, compare in ORDERINGS.items():
+        check = flag({name: [IT, "2025-01-01"]})
+        assert [compare(value, edge) for value in values] == [check(it=value) for value in values]
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        {"<": [IT, NOW]},
+        {">": [NOW, IT]},
+        {"<": [IT, {"-": [NOW, 86400]}]},
+        {">": [{"-": [NOW, IT]}, 86400]},
+        {"<": ["2019-01-01", IT, NOW]},
+        {"<": [IT, "2025-01"]},
+        {"<": [IT, NEW_YEAR.timestamp() * 1000]},
+        {"<": [IT, {"*": [NOW, 1000]}]},
+        {"and": [{"<": [IT, NOW]}, {">": [IT, PAST.timestamp() * 1000 - 1]}]},
+        {"and": [{">": [IT, "2019-01-01"]}, {"<": [IT, {"var": "edge"}]}]},
+        {"and": [{">": [IT, "2019-01-01"]}, {"==": [IT, {"var": "past"}]}]},
+    ],
+    ids=json.dumps,
+)
+def test_a_rule_tells_the_past_from_the_future(flag, rule):
+    check = flag(rule)
+    assert check(it=PAST, edge=NEW_YEAR, past=PAST) is True
+    assert check(it=FUTURE, edge=NEW_YEAR, past=PAST) is False
+
+
+@pytest.mark.parametrize("rule", [{"<": [IT, 5]}, {"<": [IT, NOW]}, {"<": [IT, "2025-01-01T00:00:00Z"]}])
+def test_a_naive_datetime_is_an_error_beside_a_fixed_time(flag, rule, caplog):
+    assert flag(rule)(it=datetime(2020, 6, 1)) is None
+    assert "raised TypeError" in caplog.text
+
+
+def test_text_numbers_and_defaults_are_left_alone(flag):
+    assert flag({"<": [IT, "2025-01-01"]})(it="2024-12-31") is True
+    assert flag({"<": [IT, NOW]})(it=PAST.timestamp()) is True
+    assert flag({"<": [{"var": ["it", "2999-01-01"]}, "2025-01-01"]})() is False
+
+
+def is_early(path):
+    return {"<": [{"var": path}, "2025-01-01"]}
+
+
+@pytest.mark.parametrize(
+    ("rule", "wrap"),
+    [
+        (is_early("it.at"), lambda moment: {"at": moment}),
+        (is_early("it.at"), lambda moment: OrderedDict(at=moment)),
+        (is_early("it.a.at"), lambda moment: MappingProxyType({"a": MappingProxyType({"at": moment})})),
+        (is_early("it.1"), lambda moment: [None, moment]),
+        (is_early("it.0.at"), lambda moment: [{"at": moment}]),
+        ({"some": [IT, is_early("")]}, lambda moment: {FUTURE, moment}),
+        ({"all": [IT, is_early("at")]}, lambda moment: ({"at": PAST}, {"at": moment})),
+        ({"reduce": [IT, is_early("current.at"), False]}, lambda moment: [{"at": moment}]),
+        (
+            {"some": [{"filter": [IT, {"var": "ok"}]}, is_early("at")]},
+            lambda moment: (MappingProxyType({"ok": 1, "at": moment}),),
+        ),
+    ],
+)
+def test_a_nested_datetime_is_ordered_by_time(flag, rule, wrap):
+    check = flag(rule)
+    assert check(it=wrap(PAST)) is True
+    assert check(it=wrap(FUTURE)) is False
+
+
+@pytest.mark.parametrize("kind", [list, tuple, set, frozenset, lambda names: dict.fromkeys(names).keys()])
+@pytest.mark.parametrize("rule", [{"in": ["beta", IT]}, {"some": [IT, {"==": [{"var": ""}, "beta"]}]}])
+def test_each_kind_of_collection_is_searched(flag, rule, kind, caplog):
+    check = flag(rule)
+    groups = [kind(names) for names in ([], ["staff"], ["staff", "beta"], ["betamax"])]
+    assert ["beta" in each for each in groups] == [check(it=each) for each in groups]
+    assert "" == caplog.text
+
+
+class Session(Mapping):
+    """A mapping that loads each entry on demand."""
+
+    def __init__(self, **entries):
+        self.entries = entries
+        self.loaded = []
+
+    def __getitem__(self, name):
+        self.loaded.append(name)
+        return self.entries[name]
+
+    def __iter__(self):
+        raise AssertionError("all entries were listed")
+
+    def __len__(self):
+        raise AssertionError("all entries were counted")
+
+
+def test_only_the_named_entries_of_a_mapping_are_loaded(flag):
+    rule = {"and": [{"==": [{"var": "it.land"}, "de"]}, is_early("it.joined"), {"!": {"missing": ["it.plan"]}}]}
+    session = Session(land="de", joined=PAST, plan="pro", cart="huge")
+    assert flag(rule)(it=session) is True
+    assert ["joined", "land", "plan"] == sorted(session.loaded)
+
+
+class Lazy:
+    """Like Django's lazy objects, which run their query even for `isinstance`."""
+
+    @property
+    def __class__(self):
+        raise AssertionError("the lazy object was loaded")
+
+
+def test_a_rule_leaves_alone_what_it_does_not_reach(flag):
+    user = {"plan": "pro", "joined": PAST, "team": Lazy(), "left": Lazy()}
+    user["self"] = user
+    rule = {"or": [{"and": [{"==": [{"var": "it.plan"}, "pro"]}, is_early("it.joined")]}, is_early("it.left")]}
+    assert flag(rule)(it=user, other=Lazy()) is True
+    assert PAST is user["joined"]
+    assert ["plan", "joined", "team", "left", "self"] == list(user)
+
+
+def test_the_body_of_a_loop_does_not_name_an_attribute(flag):
+    session = Session()
+    flag({"some": [IT, {"var": "user.plan"}]})(it=[], user=session)
+    assert [] == session.loaded
+
+
+def test_tuples_are_still_compared_and_printed_as_they_are(flag):
+    assert flag({"and": [{"in": [1, IT]}, {"==": [IT, {"var": "other"}]}]})(it=(1, 2), other=(1, 2)) is True
+    version = type("Printed", (Version,), {"__str__": lambda self: f"{self.major}.{self.minor}"})(1, 10)
+    assert flag({"sem_ver": [IT, ">", "1.9"]})(it=version) is True
+
+
+@pytest.mark.parametrize("key", [IT, {"cat": ["salt", IT]}])
+@pytest.mark.parametrize(
+    ("value_of", "condition"),
+    [
+        (lambda number: date(2020, 1, 1) + timedelta(days=number), is_early("it")),
+        (lambda number: PAST + timedelta(hours=number), {"<": [IT, NOW]}),
+        (lambda number: frozenset([-1, number]), {"in": [-1, IT]}),
+        (lambda number: MappingProxyType({"ok": True, "id": number}), True),
+    ],
+)
+def test_a_split_keeps_its_users_even_if_the_rule_also_converts_the_attribute(flag, key, value_of, condition):
+    split = {"fractional": [key, ["true", 50], ["false", 50]]}
+    core = FlagdCore()
+    core.set_flags({"flags": {"f": definition(split)}})
+    values = [value_of(number) for number in range(60)]
+    expected = [core.resolve_boolean_value("f", False, EvaluationContext("ann", {"it": value})).value for value in values]
+    check = flag({"if": [condition, split, "false"]})
+    assert expected == [check(it=value) for value in values]
+
+
+@pytest.mark.parametrize("value", [UUID(int=1), Enum("Plan", "pro").pro, ip_address("10.0.0.1")], ids=repr)
+@pytest.mark.parametrize("rule", [{"in": [IT, ["a"]]}, {"in": ["a", IT]}, {"starts_with": [IT, "1"]}, {"ends_with": [IT, "1"]}])
+def test_a_type_that_cannot_match_gets_one_warning_without_its_value(flag, rule, value, caplog):
+    check = flag(rule)
+    check(it=value)
+    check(it=value)
+    assert 1 == caplog.text.count(f"of the type {type(value).__name__}")
+    assert str(value) not in caplog.text
