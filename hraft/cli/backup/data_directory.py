@@ -395,14 +395,17 @@ def _of_log(contents: Contents) -> list[Diagnosis]:
     if contents.damage is not None:
         found.append(Diagnosis(contents.damage.problem, data_loss_advice(path), True))
     for problem in log.covered:
-        found.append(Diagnosis(problem, _COVERED, False))
+        # The reader first tries to start again at the damaged segment. If that fails, it has recorded the same problem twice.
+        if contents.damage is None or problem != contents.damage.problem:
+            found.append(Diagnosis(problem, _COVERED, False))
     if log.torn is not None and not contents.lost_end and not _of_directory(contents):
         problem = f"{path}/log/{log.torn.name}, byte {log.torn.end} of {log.torn.size}: batch {log.torn.batch} is incomplete"
         found.append(Diagnosis(problem, _TORN, False))
     found += [Diagnosis(problem, data_loss_advice(path), True) for problem in (contents.gap, contents.lost_end) if problem]
     newest = contents.newest
     is_void = newest is not None and log.segments and log.next_index != newest.index + 1 and not contents.entries_after(newest)
-    if newest is not None and is_void and not contents.gap and not contents.lost_end and not _ends_with(contents):
+    has_lost_entries = contents.damage is not None or contents.gap or contents.lost_end
+    if newest is not None and is_void and not has_lost_entries and not _ends_with(contents):
         problem = f"{path}/log ends with entry {log.next_index - 1}, before the snapshot of entry {newest.index}"
         found.append(
             Diagnosis(problem, "the installation of a snapshot was interrupted; the next start begins a new log after it", False)

@@ -101,6 +101,16 @@ def test_verify_of_a_torn_tail(made: Made) -> None:
     assert (0, True) == (result.exit_code, result.stdout.startswith(f"harmless: {path}, byte "))
 
 
+def test_verify_does_not_also_call_damage_harmless(tmp_path: Path) -> None:
+    """The snapshot covers the damaged entry, but its segment also holds a later entry, so the node cannot start."""
+    made = Made(tmp_path / "node", snapshot_index=19)
+    newest_segment = made.segments()[-1]
+    made.flip(newest_segment, made.second_batch(newest_segment) + 20)
+    result = run("log", "verify", made.path)
+    assert result.stdout.startswith("damaged: ")
+    assert "harmless" not in result.stdout
+
+
 @pytest.mark.parametrize("compact", [False, True])
 def test_verify_of_a_damaged_snapshot(tmp_path: Path, compact: bool) -> None:
     """The damage is harmless, and the node can start, only if the log still has the entries that the snapshot covers."""
