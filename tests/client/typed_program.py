@@ -15,6 +15,8 @@ class Settings:
 
 async def with_asyncio(client: AsyncioClient) -> int:
     await client.put("a", "1", ttl_seconds=timedelta(minutes=1))
+    client.items("a/", level="stale", limit=10)
+    client.items("a/", levle="stale")  # type: ignore[call-arg]
     flags: Mirror = client.mirror("flags/")
     async with flags, client.mirror("web/", model=Settings, cache=Path("web.cache")) as settings:
         await settings.sync()
@@ -23,6 +25,7 @@ async def with_asyncio(client: AsyncioClient) -> int:
 
 
 def with_threads(client: BlockingClient) -> bool:
+    client.items("a/", levle="stale")  # type: ignore[call-arg]
     flags: BlockingMirror = client.mirror("flags/", cache=Path("flags.cache"))
     with flags, client.mirror("web/", model=Settings, cache="web.cache") as settings, client.elect("a").observe() as leaders:
         _ = settings.value.typo, next(leaders)  # type: ignore[attr-defined]
