@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import date, datetime, timedelta, timezone
 from typing import Any
 
@@ -29,7 +30,8 @@ class Moment(str):
         kind = type(value)  # `isinstance` would load a lazy object.
         if issubclass(kind, datetime):
             if value.utcoffset() is not None:
-                value = value.astimezone(timezone.utc)
+                with suppress(OverflowError):  # `datetime.max` stands for "never", and may not exist in UTC.
+                    value = value.astimezone(timezone.utc)
             return cls(datetime.isoformat(value))
         if issubclass(kind, date):
             return cls(f"{date.isoformat(value)}T00:00:00+00:00")
@@ -65,3 +67,20 @@ class Timestamp(Moment):
     """A moment that the rule compares with `$flagd.timestamp`, which counts in seconds."""
 
     unit = timedelta(seconds=1)
+
+
+class MissingDate(str):
+    """The text "null", which the library uses for a missing attribute beside a date. It warns if it counts as the later one."""
+
+    _warn: Callable[[str], None]
+
+    def __new__(cls, warn: Callable[[str], None]) -> MissingDate:
+        missing = super().__new__(cls, "null")
+        missing._warn = warn
+        return missing
+
+    def __gt__(self, other: str) -> bool:
+        self._warn("its rule counts a missing date as later than any other; pass the attribute, or give its `var` a default")
+        return True
+
+    __ge__ = __gt__

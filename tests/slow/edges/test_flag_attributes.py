@@ -97,6 +97,10 @@ def test_a_date_and_a_naive_datetime_are_ordered_too(flag, edge):
         {">": [NOW, IT]},
         {"<": [IT, {"-": [NOW, 86400]}]},
         {">": [{"-": [NOW, IT]}, 86400]},
+        {">": [{"/": [{"-": [NOW, IT]}, 86400]}, 14]},
+        {"<": [IT, {"if": [{"var": "staff"}, "2024-01-01", "2025-01-01"]}]},
+        {"<": [{"or": [{"var": "absent"}, IT]}, "2025-01-01"]},
+        {"<": [{"var": ["absent", IT]}, "2025-01-01"]},
         {"<": ["2019-01-01", IT, NOW]},
         {"<": [IT, "2025-01"]},
         {"<": [IT, NEW_YEAR.timestamp() * 1000]},
@@ -125,6 +129,42 @@ def test_text_numbers_and_defaults_are_left_alone(flag):
     assert flag({"<": [{"var": ["it", "2999-01-01"]}, "2025-01-01"]})() is False
 
 
+def test_the_last_datetime_is_later_than_now(flag):
+    assert flag({">": [IT, NOW]})(it=datetime.max.replace(tzinfo=timezone(timedelta(hours=-5)))) is True
+
+
+@pytest.mark.parametrize("rule", [{">": [IT, "2025-01-01"]}, {"<=": ["2025-01-01", IT]}])
+def test_a_missing_date_gets_a_warning_if_it_counts_as_late(flag, rule, caplog):
+    assert flag({"and": [IT, rule, True]})(it=False) is False
+    assert flag({"if": [IT, rule, False]})() is False
+    assert flag({"<": [IT, "2025-01-01"]})() is False
+    assert "" == caplog.text
+    check = flag(rule)
+    check()
+    check(it=None)
+    assert 1 == caplog.text.count("a missing date")
+
+
+@pytest.mark.parametrize("text", ["2025/01/01", "2025-1-1", "20250101"])
+def test_a_date_in_another_format_gets_a_warning(flag, text, caplog):
+    check = flag({">": [IT, text]})
+    check(it="2020")
+    assert "" == caplog.text
+    check(it=PAST)
+    assert "YYYY-MM-DD" in caplog.text
+
+
+class Proxy:
+    """Like Flask's session, which passes `isinstance` for the type of the object behind it."""
+
+    def __init__(self, target):
+        self.get = target.get
+
+    @property
+    def __class__(self):
+        return dict
+
+
 def is_early(path):
     return {"<": [{"var": path}, "2025-01-01"]}
 
@@ -135,6 +175,7 @@ def is_early(path):
         (is_early("it.at"), lambda moment: {"at": moment}),
         (is_early("it.at"), lambda moment: OrderedDict(at=moment)),
         (is_early("it.a.at"), lambda moment: MappingProxyType({"a": MappingProxyType({"at": moment})})),
+        (is_early("it.at"), lambda moment: Proxy({"at": moment})),
         (is_early("it.1"), lambda moment: [None, moment]),
         (is_early("it.0.at"), lambda moment: [{"at": moment}]),
         ({"some": [IT, is_early("")]}, lambda moment: {FUTURE, moment}),
@@ -153,7 +194,9 @@ def test_a_nested_datetime_is_ordered_by_time(flag, rule, wrap):
 
 
 @pytest.mark.parametrize("kind", [list, tuple, set, frozenset, lambda names: dict.fromkeys(names).keys()])
-@pytest.mark.parametrize("rule", [{"in": ["beta", IT]}, {"some": [IT, {"==": [{"var": ""}, "beta"]}]}])
+@pytest.mark.parametrize(
+    "rule", [{"in": ["beta", IT]}, {"in": ["beta", {"merge": [IT, ["all"]]}]}, {"some": [IT, {"==": [{"var": ""}, "beta"]}]}]
+)
 def test_each_kind_of_collection_is_searched(flag, rule, kind, caplog):
     check = flag(rule)
     groups = [kind(names) for names in ([], ["staff"], ["staff", "beta"], ["betamax"])]
@@ -180,7 +223,7 @@ class Session(Mapping):
 
 
 def test_only_the_named_entries_of_a_mapping_are_loaded(flag):
-    rule = {"and": [{"==": [{"var": "it.land"}, "de"]}, is_early("it.joined"), {"!": {"missing": ["it.plan"]}}]}
+    rule = {"and": [IT, {"==": [{"var": "it.land"}, "de"]}, is_early("it.joined"), {"!": {"missing": ["it.plan"]}}]}
     session = Session(land="de", joined=PAST, plan="pro", cart="huge")
     assert flag(rule)(it=session) is True
     assert ["joined", "land", "plan"] == sorted(session.loaded)
