@@ -344,6 +344,9 @@ class AppendEntriesResponse(msgspec.Struct, frozen=True):
 
     On success, the follower's log matches the leader's log *and is persisted* up to `match_index`. On rejection that index is 0.
 
+    There is one exception. The follower cannot compare entries that its snapshot covers, and acknowledges them anyway. They can
+    differ only from those of a deposed leader, which cannot reach a majority for them (docs/internals/raft-deviations.md).
+
     On rejection, `conflict_index` and `conflict_term` show the leader from where to resend. If the follower has a conflicting
     entry, they are that entry's term and the follower's first index of that term. If the follower's log is too short,
     `conflict_index` is the index after its last entry, and `conflict_term` is 0.
@@ -380,7 +383,8 @@ class InstallSnapshot(msgspec.Struct, frozen=True):
 class InstallSnapshotResponse(msgspec.Struct, frozen=True):
     """A follower's response to an InstallSnapshot.
 
-    The follower has persisted everything up to `match_index`, which is the snapshot's last entry or a later entry.
+    The follower has persisted everything up to `match_index`, which is the snapshot's last entry or a later entry. These entries
+    are committed, so they match the leader's log, with the exception that `AppendEntriesResponse` describes.
     """
 
     term: int
