@@ -2,11 +2,12 @@
 
 import pkgutil
 import re
+import zipfile
 from types import SimpleNamespace
 
 import pytest
 
-from hraft.raft import leader
+from hraft.raft import election, leader
 from tests.release.spec import models, reports, runs, tlc
 
 RAFT = (tlc.SPEC / "Raft.tla").read_text("utf-8")
@@ -34,9 +35,9 @@ def test_each_kind_of_line_can_be_put_into_words():
     assert kinds == reports.MEANINGS.keys()
     run = runs.record("directed:wrong-acknowledgement")
     report = reports.rejection(run, run.lines.index(("ack", 5, 3, 2)), ["saved-ack"])
-    assert "of node 5 (n5)" in report
+    assert "node 5 (n5)" in report
     assert "--> ack: node 5 acknowledges, in term 3, the entries up to 2" in report
-    assert '"saved-ack"' in report
+    assert "saved-ack" in report
 
 
 def test_a_run_that_raises_keeps_its_lines(monkeypatch):
@@ -44,6 +45,14 @@ def test_a_run_that_raises_keeps_its_lines(monkeypatch):
     run = runs.record("directed:request-of-later-term")
     assert "ZeroDivisionError" in run.error
     assert ("TakeOffice", 1) in run.lines
+
+
+def test_a_lesson_keeps_the_step_that_breaks_an_invariant(monkeypatch):
+    monkeypatch.setattr(election, "_is_vote_free", lambda *_: True)
+    run = runs.record("lesson:one-vote")
+    assert run.error
+    votes = [line[1:4] for line in run.lines if line[0] == "Vote"]
+    assert len({(voter, term) for voter, _, term in votes}) < len(set(votes))
 
 
 def test_a_finished_search_has_a_verdict():
@@ -70,12 +79,12 @@ def test_other_output_fails_the_check(exit_code, output):
 def test_a_search_that_is_stuck_fails_the_check(monkeypatch):
     monkeypatch.setattr(models, "tlc", lambda *_: tlc.Verdict("", 9, ""))
     with pytest.raises(tlc.CheckFailed, match="only 9 states"):
-        models.search(models.WRITES)
+        models.search(models.MODELS["writes"])
 
 
 def test_another_jar_runs_only_if_it_is_chosen(monkeypatch, tmp_path):
     jar = tmp_path / "tla2tools.jar"
-    jar.write_bytes(b"another")
+    zipfile.ZipFile(jar, "w").close()
     monkeypatch.setattr(tlc, "distribution", lambda _: SimpleNamespace(locate_file=lambda _: jar))
     monkeypatch.delenv("TLA2TOOLS", raising=False)
     with pytest.raises(tlc.CheckFailed, match="SHA-256"):

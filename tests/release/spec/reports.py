@@ -38,7 +38,7 @@ MEANINGS = {
     "state": (f"has {_STATE}", "the preceding actions lead to that state"),
     "offers": (
         "sends, in term {}, after entry {} of term {}, the entries {}, the commit index {} and round {}",
-        "it has had those entries, that commit index and that round as the leader of that term",
+        "it has campaigned in that term, whose leader has had those entries, that commit index and that round",
     ),
     "ack": ("acknowledges, in term {}, the entries up to {}", "it has accepted them in that term, and they are on its disk"),
     "echo": ("echoes, in term {}, round {}", "it has received that round from the leader of that term"),
@@ -64,11 +64,12 @@ def rejection(run: Recorder, accepted_count: int, rules: list[str]) -> str:
     *earlier, rejected = run.lines[: accepted_count + 1]
     kind, node = rejected[:2]
     names = {number: name for name, number in run.numbers.items()}
-    lines = [f"line {accepted_count + 1}, of node {node} ({names[node]}), is not a step of spec/Raft.tla:"]
+    lines = [f"node {node} ({names[node]}) has taken a step that spec/Raft.tla does not allow:"]
     lines += [f"    {_in_words(line)}" for line in earlier if line[1] == node][-12:]
     lines.append(f"--> {_in_words(rejected)}")
     lines.append(f"A node may only do that if {MEANINGS[kind][1]}.")
-    lines += [f'Raft.tla would allow it without the rule "{rule}".' for rule in rules]
+    if rules:
+        lines.append(f"Raft.tla would allow it without one of these rules, so the code may lack one: {', '.join(rules)}.")
     lines.append(f"The nodes are {names}, and entries are shown as <<term,data>>.")
     return "\n".join(lines)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import traceback
 from random import Random
 from unittest.mock import patch
@@ -57,7 +58,7 @@ def record(name: str, without: str | None = None) -> Recorder:
             else:
                 _simulate(int(key))
         except Exception:
-            recorder.error = traceback.format_exc(limit=-3)
+            recorder.error = traceback.format_exc(limit=-3, chain=False)
     return recorder
 
 
@@ -65,8 +66,11 @@ def _play(steps: list[str], recorder: Recorder, without: str | None = None) -> N
     create = Cluster.__init__
 
     def start_over(*arguments, **keywords):
-        # The steps `voters` and `undo` replace the cluster.
-        recorder.clear()
+        # The steps `voters` and `undo` replace the cluster. So does a step that fails, whose lines must be kept.
+        if sys.exc_info()[1] is None:
+            recorder.clear()
+        else:
+            recorder.calls_limit = 0
         create(*arguments, **keywords)
 
     with patch.object(Cluster, "__init__", start_over):
@@ -92,6 +96,9 @@ class _WorldWithRequests(World):
         self._recorder = recorder
         self._requests_chance = Random(f"requests {seed}")
         self.later(1, self._send_request)
+
+    def _wipe(self, name: str) -> None:
+        """Keep the disk, because the specification does not cover lost data."""
 
     def _send_request(self) -> None:
         name = self._requests_chance.choice(list(self.servers))
