@@ -148,6 +148,12 @@ class ElectionTests(TestCase):
         self.assertGreater(len(drawn), 6)
         self.assertEqual({(11, 20)}, set(drawn))
 
+    def test_a_repeated_request_also_waits_for_the_save_of_the_vote(self) -> None:
+        solo = IsolatedRaftNode(saves=False)
+        for _ in range(2):
+            self.assertEqual([], solo.hear("n2", RequestVote(2, 1, 1)))
+        self.assertIn(("n2", RequestVoteResponse(2, True)), solo.save())
+
     def test_requests_are_repeated(self) -> None:
         """Servers retry RPCs if they do not receive a response in a timely manner (Section 3.3)."""
         solo = IsolatedRaftNode()

@@ -19,11 +19,18 @@ from hraft.raft.types import (
     TimeoutNow,
 )
 from hraft.study.cluster import voters
-from tests.support.isolated_raft_node import IsolatedRaftNode, append, command, heartbeat, log_of
+from tests.support.isolated_raft_node import IsolatedRaftNode, append, command, configuration_entry, heartbeat, log_of
 
 
 class AppendEntriesTests(TestCase):
     """Section 3.5, from the follower's side."""
+
+    def test_a_running_save_does_not_vouch_for_the_entry_that_replaces_its_last_one(self) -> None:
+        solo = IsolatedRaftNode(hard_state=HardState(3), saves=False)
+        solo.hear("n2", append(3, EntryId(1, 1), command(2, 2)))
+        solo.hear("n3", append(4, EntryId(1, 1), command(2, 4)))
+        solo.save()
+        self.assertEqual(1, solo.node.status().persisted_index)
 
     def test_consistency_check(self) -> None:
         """If the follower does not find an entry with prevLogIndex and prevLogTerm, then it refuses the new entries."""
@@ -227,6 +234,17 @@ class InstallSnapshotTests(TestCase):
         [(_, answer)] = solo.hear("n2", heartbeat(1, EntryId(1, 9)))
         self.assertEqual((True, 0), (answer.success, answer.match_index), "in memory, not on disk")
         self.assertEqual([("n2", InstallSnapshotResponse(1, 9))], solo.save())
+
+    def test_the_response_to_an_old_snapshot_acknowledges_no_uncommitted_entry(self) -> None:
+        """Entries 3 and 4 are on disk, but they come from an earlier leader, and nothing has compared them."""
+        solo = IsolatedRaftNode(log_of(1, 1, 1))
+        solo.hear("n3", heartbeat(1, EntryId(1, 4), commit=2))
+        self.assertEqual([("n2", InstallSnapshotResponse(2, 2))], solo.hear("n2", InstallSnapshot(2, Snapshot(2, 1, THREE))))
+
+    def test_a_change_of_voters_goes_with_the_log_that_a_snapshot_replaces(self) -> None:
+        solo = IsolatedRaftNode((*log_of(1, 1), configuration_entry(4, 1, voters("n1", "n3"))))
+        solo.hear("n2", InstallSnapshot(2, Snapshot(3, 2, THREE)))
+        self.assertEqual(THREE, solo.node.configuration)
 
     @pytest.mark.scenario("S8")
     def test_s8_old_snapshot_is_ignored(self) -> None:
