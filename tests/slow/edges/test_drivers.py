@@ -322,13 +322,12 @@ def test_one_client_in_many_event_loops(endpoint: str) -> None:
 
 
 PRELOADED_ASYNCIO = """
-import asyncio, os, sys, threading, warnings, hraft
+import asyncio, os, sys, warnings, hraft
 client = hraft.AsyncioClient(sys.argv[1])
 asyncio.run(client.put("afork/before", ""))
 lock = client.lock("locked/afork", ttl_seconds=60)
 asyncio.run(lock.acquire())
-assert 1 == threading.active_count()
-# In Python 3.12, `join` returns before the operating system has ended a thread, so a fork can still count asyncio's resolver.
+# A resolver's thread may still exist: aiodns keeps one, and in Python 3.12, `join` returns before a thread has really ended.
 warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
 child = os.fork()
 for number in range(5):

@@ -247,7 +247,13 @@ class ForgetfulDisk(mfusepy.Operations):  # type: ignore[misc]
         return 0
 
 
+class Mount(mfusepy.FUSE):  # type: ignore[misc]
+    """Passes the file handle to `truncate`. mfusepy drops it with FUSE 3, where a call on an open file has no path."""
+
+    truncate_fuse_3 = mfusepy.FUSE.ftruncate
+
+
 if __name__ == "__main__":
     _, mountpoint, how, seed = sys.argv
     disk = ForgetfulDisk(random.Random(int(seed)) if how == "some" else None)
-    mfusepy.FUSE(disk, mountpoint, foreground=True, nothreads=True, fsname="forgetful_disk")
+    Mount(disk, mountpoint, foreground=True, nothreads=True, fsname="forgetful_disk")

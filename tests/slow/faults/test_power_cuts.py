@@ -55,3 +55,12 @@ def sync(folder: Path) -> None:
     descriptor = os.open(folder, os.O_RDONLY)
     os.fsync(descriptor)
     os.close(descriptor)
+
+
+def test_a_deleted_file_can_be_truncated_while_it_is_open(tmp_path: Path) -> None:
+    """A node frees the space of an old snapshot in this way."""
+    with forgetful_disk(tmp_path / "disk", "none", 0) as disk, (disk.folder / "file").open("w+b", buffering=0) as file:
+        file.write(b"four")
+        (disk.folder / "file").unlink()
+        file.truncate(2)
+        assert b"fo" == os.pread(file.fileno(), 4, 0)
