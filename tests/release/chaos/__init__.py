@@ -6,5 +6,8 @@ end. Within a minute, a write must be acknowledged, all acknowledged writes must
 linearizable. No node may have stopped by itself or logged a traceback. Otherwise, the exit status is 1, and the history, logs and
 data remain.
 
+With `--python-clients`, three programs also use hraft's own clients (`programs.py`), behind relays that lose responses
+(`relays.py`). `model.py` judges their history, and `achievements.py` lists what they must have done.
+
 Packet loss needs root, iproute2 and nftables. The seed selects the faults, but not their exact times.
 """

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from tests.release.chaos import namespaces
-from tests.release.chaos.ending import write_history
 from tests.release.chaos.faults import FAULTS
 from tests.release.chaos.links import Network
 from tests.release.chaos.namespaces import Namespaces
@@ -31,11 +30,15 @@ def _arguments(words: list[str] | None) -> argparse.Namespace:
     length.add_argument("--seconds", type=float, default=60.0, help="how long there are faults [default: %(default)g]")
     length.add_argument("--minutes", type=float)
     parser.add_argument("--seed", type=int, help="chooses the faults and what clients ask [default: any]")
-    usual = ",".join(kind for kind in FAULTS if kind not in ("clock", "upgrade"))
+    usual = ",".join(kind for kind in FAULTS if kind not in ("clock", "power-cut", "upgrade"))
     parser.add_argument(
         "--faults",
-        default=usual,
-        help="which, with commas between [default: %(default)s]; also clock, for which all nodes run under libfaketime, slowly",
+        default="usual",
+        help=f"which, with commas between [default: usual, which stands for {usual}]; also clock, for which all nodes run under "
+        "libfaketime, slowly, and power-cut, which needs root and FUSE",
+    )
+    parser.add_argument(
+        "--python-clients", action="store_true", help="also use the three Python clients, behind relays that lose responses"
     )
     parser.add_argument(
         "--release", choices=RELEASES, help="start with this release, and add the fault upgrade, which also downgrades again"
@@ -47,7 +50,7 @@ def _arguments(words: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--keep", action="store_true", help="leave them after a run without violations too")
     parser.add_argument("--quiet", action="store_true", help="do not tell each fault")
     found = parser.parse_args(words)
-    found.faults = [kind.strip() for kind in found.faults.split(",")]
+    found.faults = [kind.strip() for kind in found.faults.replace("usual", usual).split(",")]
     unknown = [kind for kind in found.faults if kind not in FAULTS]
     if unknown:
         parser.error(f"no such fault: {', '.join(unknown)}; there are {', '.join(FAULTS)}")
@@ -86,6 +89,12 @@ def main(words: list[str] | None = None) -> int:
     if "clock" in arguments.faults and faketime_library() is None:
         arguments.faults.remove("clock")
         print("clock: skipped, libfaketime is not installed (on Debian: apt-get install libfaketime)")
+    if "power-cut" in arguments.faults:
+        # This import tries to mount a file system.
+        from tests.slow.faults.requirements import without_fuse
+
+        if reason := without_fuse():
+            raise SystemExit(f"chaos: power-cut is impossible here: {reason}")
     folder = Path(tempfile.mkdtemp(prefix="hraft-chaos-", dir=arguments.folder)).resolve()
     begun = time.monotonic()
 
@@ -111,14 +120,16 @@ def main(words: list[str] | None = None) -> int:
         said = ((network.kind, True), ("TLS", arguments.tls), ("users", arguments.auth))
         kind = ", ".join(word for word, is_so in said if is_so)
         print(f"{arguments.nodes} nodes, {kind}, {arguments.seconds:g} s, seed {arguments.seed}", flush=True)
-        run = Run(network, folder, arguments.nodes, arguments.seconds, arguments.seed, arguments.faults, say)
+        run = Run(
+            network, folder, arguments.nodes, arguments.seconds, arguments.seed, arguments.faults, say, arguments.python_clients
+        )
         if arguments.release is not None:
             run.stage.first_source = unpack_source(arguments.release, folder / "release")
         report = run.run()
         is_kept = bool(report.violations) or arguments.keep
         print("\n".join(report.lines()))
         if is_kept:
-            write_history(run.record.epochs, folder / "history.jsonl")
+            run.keep_history()
             print(f"history, logs and data directories are in {folder}")
         return int(bool(report.violations))
     except KeyboardInterrupt:

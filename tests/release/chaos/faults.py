@@ -122,17 +122,30 @@ def _network(stage: Stage, kind: str, words: str, conditions: Conditions) -> Fau
 
 def restart_all(stage: Stage) -> Fault:
     """Kill all nodes at once, and restart them in any order."""
+    yield from _kill_all(stage, "restart-all")
+
+
+def power_cut(stage: Stage) -> Fault:
+    """Kill all nodes at once, and let their disk lose or tear some of the data that they have not synced."""
+    yield from _kill_all(stage, "power-cut")
+
+
+def _kill_all(stage: Stage, kind: str) -> Fault:
     while not stage.is_whole:
         yield 0.1
     nodes = stage.free()
     with stage.taking(nodes):
-        stage.inject("restart-all", _names(nodes))
+        stage.inject(kind, _names(nodes))
         try:
             for node in nodes:
                 assert node.process is not None
                 node.process.kill()
             for node in nodes:
                 node.kill()
+            if kind == "power-cut":
+                assert stage.disk is not None
+                stage.disk.cut_power()
+                stage.disk.bring_power_back()
             yield stage.chance.uniform(0.0, 1.0)
         finally:
             stage.chance.shuffle(nodes)
@@ -192,6 +205,7 @@ FAULTS: dict[str, Callable[[Stage], Fault]] = {
     "slow": slow,
     "flapping": flapping,
     "restart-all": restart_all,
+    "power-cut": power_cut,
     "members": members,
     "clock": clock,
     "upgrade": upgrade,

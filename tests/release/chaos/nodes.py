@@ -10,6 +10,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -67,6 +68,12 @@ class Connection(http.client.HTTPConnection):
         self.request(method, path, body, self._headers)
         response = self.getresponse()
         return Reply(response.status, response.read(), {name.lower(): value for name, value in response.getheaders()})
+
+    def stream(self, path: str) -> Iterator[bytes]:
+        """Yield the JSON lines of a watch. Raises OSError or HTTPException."""
+        self.request("GET", path, headers={**self._headers, "Accept": "application/x-ndjson"})
+        with self.getresponse() as response:
+            yield from response
 
 
 class Node:

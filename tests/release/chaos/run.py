@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import random
+import shutil
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -12,7 +14,9 @@ from tests.release.chaos import ending
 from tests.release.chaos.clients import CLIENTS_COUNT, EPOCH_SECONDS, Client
 from tests.release.chaos.faults import FAULTS, Fault
 from tests.release.chaos.links import Network
+from tests.release.chaos.python_clients import PythonClients
 from tests.release.chaos.stage import Stage
+from tests.slow.faults.mounts import forgetful_disk
 
 START_SECONDS = 60.0
 #: Maximum number of simultaneous faults, and the time between them.
@@ -20,6 +24,8 @@ FAULTS_AT_ONCE_COUNT = 2
 CALM_SECONDS = (0.5, 3.0)
 #: Maximum extension of a run in which some kinds of faults have not occurred yet. Upgrades get this time for each node.
 EXTRA_SECONDS = 60.0
+#: Maximum extension of a run in which the Python clients have achieved too little so far.
+PYTHON_CLIENTS_EXTRA_SECONDS = 180.0
 _LOOK_SECONDS = 0.05
 
 
@@ -35,6 +41,7 @@ class Report:
     settle_seconds: float = 0.0
     kept_count: int = 0
     nodes_count: int = 0
+    python_clients: str = "not used"
     violations: list[str] = field(default_factory=list)
 
     def lines(self) -> list[str]:
@@ -43,6 +50,7 @@ class Report:
         faults = ", ".join(f"{name} {count}" for name, count in sorted(self.injected.items()))
         return [
             f"operations: {self.operations_count} ({told})",
+            f"Python clients: {self.python_clients}",
             f"faults: {sum(self.injected.values())} ({faults})",
             f"elections: {self.elections_count}; longest time without an acknowledged write: {self.longest_gap_seconds:.2f} s",
             f"settled {self.settle_seconds:.1f} s after the last fault; {self.kept_count} keys that were written once are on all "
@@ -66,6 +74,7 @@ class Run:
         seed: int,
         faults: list[str],
         say: Callable[[str], None],
+        has_python_clients: bool = False,
     ) -> None:
         self._seconds = seconds
         self._seed = seed
@@ -76,6 +85,8 @@ class Run:
         self.stage.has_only_upgrades = not self._kinds
         self.record = self.stage.record
         self._clients: list[Client] = []
+        self._python_clients = PythonClients(self.stage, seed) if has_python_clients else None
+        self._mounts = ExitStack()
         self._deck: list[str] = []
         self._active: dict[str, tuple[Fault, float]] = {}
         self._finished_kinds: set[str] = set()
@@ -88,6 +99,8 @@ class Run:
             self._clients.append(Client(f"client{number}", self.record, lambda: self.stage.nodes, f"{self._seed} {number}"))
         for client in self._clients:
             client.start()
+        if self._python_clients is not None:
+            self._python_clients.start()
         try:
             self._torment()
         finally:
@@ -95,6 +108,8 @@ class Run:
         return self._judge(first_term)
 
     def _start(self) -> None:
+        if "power-cut" in self._kinds:
+            self.stage.disk = self._mounts.enter_context(forgetful_disk(self.stage.folder / "disk", "some", self._seed))
         first = self.stage.add_node([])
         if ending.wait_until_settled([first], START_SECONDS) is None:
             raise OSError(f"the first node does not start; see {first.log_path}:\n{first.log_path.read_text()[-2000:]}")
@@ -121,11 +136,15 @@ class Run:
             time.sleep(_LOOK_SECONDS)
 
     def _goes_on(self, seconds: float) -> bool:
-        """Give a slow machine enough time for one fault of each kind."""
-        is_missing = any(kind not in self.stage.injected for kind in self._kinds)
+        """Give a slow machine enough time for one fault of each kind, and for each kind of call."""
         if self._is_upgrade_unfinished():
             return seconds < self._seconds + EXTRA_SECONDS * self._nodes_count
-        return seconds < self._seconds or (is_missing and seconds < self._seconds + EXTRA_SECONDS)
+        if seconds < self._seconds:
+            return True
+        if self._python_clients is not None and self._python_clients.missing():
+            return seconds < self._seconds + PYTHON_CLIENTS_EXTRA_SECONDS
+        is_missing = any(kind not in self.stage.injected for kind in self._kinds)
+        return is_missing and seconds < self._seconds + EXTRA_SECONDS
 
     def _is_upgrade_unfinished(self) -> bool:
         return self._has_upgrades and "upgrade" not in self._finished_kinds
@@ -167,6 +186,9 @@ class Run:
         if not ending.accepts_write(nodes, ending.SETTLE_SECONDS):
             seconds = f"{ending.SETTLE_SECONDS:g} s"
             violations.append(f"no write is acknowledged {seconds} after the last fault: {ending.describe(nodes)}")
+        if self._python_clients is not None:
+            violations += self._python_clients.judge()
+            self._python_clients.close()
         status = ending.wait_until_settled(nodes)
         settle_seconds = time.monotonic() - begun
         stage.look_after(list(nodes))
@@ -192,11 +214,22 @@ class Run:
             settle_seconds=settle_seconds,
             kept_count=len(record.kept),
             nodes_count=len(nodes),
+            python_clients="not used" if self._python_clients is None else self._python_clients.summary(),
             violations=violations,
         )
+
+    def keep_history(self) -> None:
+        """Write the histories into the run's folder. Also copy the data directories there if their disk is only in memory."""
+        folder = self.stage.folder
+        ending.write_history(self.record.epochs, folder / "history.jsonl")
+        if self._python_clients is not None:
+            self._python_clients.write_history(folder / "python-clients.jsonl")
+        if self.stage.disk is not None:
+            shutil.copytree(self.stage.disk.folder, folder, dirs_exist_ok=True)
 
     def close(self) -> None:
         """Stop all processes. Can be called twice."""
         for client in self._clients:
             client.stop()
         self.stage.end()
+        self._mounts.close()

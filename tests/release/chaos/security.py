@@ -17,6 +17,8 @@ class Security:
         self._folder = folder
         authority, client = make_authority(str(folder)), sign_client(str(folder), "client")
         self._authority = authority.certificate
+        #: The TLS arguments of hraft's Python clients.
+        self.client_options = {"cacert": str(authority.certificate), "cert": str(client.certificate), "key": str(client.key)}
         self.context = ssl.create_default_context(cafile=self._authority)
         self.context.load_cert_chain(client.certificate, client.key)
 
@@ -24,7 +26,8 @@ class Security:
         """Return the options of a node with this host name: HTTPS and TLS between nodes, both with client certificates."""
         files = self._folder / f"{name}.pem"
         if not files.exists():
-            sign_node(str(self._folder), name, [host])
+            # The relays of the Python clients listen on loopback.
+            sign_node(str(self._folder), name, sorted({host, "127.0.0.1"}))
         key = files.with_name(f"{name}-key.pem")
         return [f"--cert={files}", f"--key={key}", f"--cacert={self._authority}", f"--client-cacert={self._authority}"]
 
@@ -38,6 +41,7 @@ class Users:
         edit_users(str(self._file), lambda users: users.update(chaos=User("chaos", "admin", tokens=(hash_token(token),))))
         self._secret.touch(0o600)
         self._secret.write_text(token)
+        self.token = token
         self.headers = {"Authorization": f"Bearer {token}"}
 
     def options(self) -> list[str]:

@@ -11,6 +11,7 @@ from pathlib import Path
 from tests.release.chaos.clients import Record
 from tests.release.chaos.links import Conditions, Network
 from tests.release.chaos.nodes import CURRENT_SOURCE, Node
+from tests.slow.faults.mounts import ForgetfulMount
 
 
 class Stage:
@@ -28,6 +29,8 @@ class Stage:
         self.first_source = CURRENT_SOURCE
         #: Whether upgrades are the only fault, so that all nodes must serve clients between the restarts.
         self.has_only_upgrades = False
+        #: The disk with the data directories, in a run with power cuts.
+        self.disk: ForgetfulMount | None = None
         self.record = Record()
         self.nodes: tuple[Node, ...] = ()
         self.violations: list[str] = []
@@ -39,6 +42,8 @@ class Stage:
         """Start another node."""
         node = Node(self.network, self.folder, f"node{len(self.nodes) + 1}", join, self.has_clocks)
         node.source = self.first_source
+        if self.disk is not None:
+            node.directory = self.disk.folder / node.name
         node.start()
         self.nodes = (*self.nodes, node)
         return node

@@ -17,6 +17,7 @@ from tests.release.chaos.clients import Operation, Record
 from tests.release.chaos.links import Place
 from tests.release.chaos.nodes import Node, Reply
 from tests.release.chaos.proxies import Proxies
+from tests.slow.faults.requirements import needs_fuse
 from tests.support.paths import ROOT
 from tests.support.processes import wait_until
 
@@ -24,10 +25,10 @@ from tests.support.processes import wait_until
 RUN_SECONDS = 200
 
 
-def chaos(folder: Path, *words: str) -> str:
+def chaos(folder: Path, *words: str, timeout_seconds: float = RUN_SECONDS) -> str:
     """Run the command, expect that it finds no error, and return its output."""
     command = [sys.executable, "-m", "tests.release.chaos", "--folder", str(folder), *words]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=RUN_SECONDS)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=timeout_seconds)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "verdict: linearizable, nothing lost, all nodes equal" in done.stdout
     assert [] == list(folder.iterdir()), "a run that passed leaves no file"
@@ -57,6 +58,16 @@ def test_five_nodes_of_which_two_die_at_once(tmp_path: Path) -> None:
     """Minorities of up to two of five nodes fail, and sometimes all nodes."""
     told = chaos(tmp_path, "--nodes", "5", "--seconds", "16", "--seed", "5", "--faults", "kill,restart-all")
     assert "kill: " in told and "restart-all: " in told
+
+
+@needs_fuse
+@pytest.mark.timeout(900)
+def test_the_python_clients_agree_with_the_model(tmp_path: Path) -> None:
+    """The run itself fails if the clients have achieved too little."""
+    options = ("--python-clients", "--faults", "usual,power-cut", "--tls", "--auth")
+    told = chaos(tmp_path, *options, "--seconds", "160", "--seed", "1", timeout_seconds=800)
+    assert "power-cut: " in told
+    assert " lost responses" in told
 
 
 def test_an_upgrade_and_a_downgrade_under_load_are_linearizable(tmp_path: Path) -> None:
