@@ -136,6 +136,10 @@ def main(words: list[str] | None = None) -> int:
         is_kept = False
         print("interrupted")
         return 130
+    except Exception:
+        if run is not None:
+            run.keep_history()
+        raise
     finally:
         if run is not None:
             run.close()

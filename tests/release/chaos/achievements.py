@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
-from tests.release.chaos.model import DATA, OK, UNKNOWN, History
+from tests.release.chaos.model import DATA, NOT_DONE, OK, TTL_SECONDS, UNKNOWN, History
 from tests.release.chaos.relays import LOSSES
 
 #: Each client must have completed each of these calls, with and without a session.
@@ -26,6 +26,12 @@ def missing(history: History, losses: Mapping[str, Counter[str]]) -> list[str]:
             found.append(f"unknown outcome for {program} without session")
     if not any(call.fence is not None and call.outcome == OK and call.result is None for call in calls):
         found.append("write with an old fencing token")
+    acquired_at = {call.result: call.ended_at for call in calls if call.kind == "acquire" and call.outcome == OK}
+    fenced = [call for call in calls if call.kind == "fenced-put" and call.outcome == OK and call.fence in acquired_at]
+    if not any(call.began_at > acquired_at[call.fence] + TTL_SECONDS for call in fenced):
+        found.append("fenced write after a renewal")
+    if not any(call.kind == "is-held" and call.outcome == NOT_DONE for call in calls):
+        found.append("lost lock")
     revoked = {call.lease for call in calls if call.kind == "revoke"}
     left_alone = {f"{DATA}leased{call.lease}" for call in calls if call.lease not in revoked}
     if not any(record is None and key in left_alone for change in list(history.order) for key, record in change.events.items()):

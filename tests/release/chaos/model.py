@@ -11,7 +11,6 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from itertools import accumulate
 from math import inf
 from typing import Any, NamedTuple
 
@@ -20,6 +19,8 @@ DATA = PREFIX + "data/"
 COUNTER = PREFIX + "counter"
 #: The queue of the lock has the keys below this name. The oldest key belongs to the holder.
 LOCK = PREFIX + "lock"
+#: The time to live of all leases and locks.
+TTL_SECONDS = 2
 
 OK, NOT_DONE, UNKNOWN = "ok", "not done", "unknown"
 
@@ -89,6 +90,8 @@ class History:
     calls: list[Call] = field(default_factory=list)
     order: list[Change] = field(default_factory=list)
     watches: dict[str, list[Change]] = field(default_factory=dict)
+    #: The successive contents of each mirror of `DATA` that only its watch has updated.
+    mirrors: dict[str, list[State]] = field(default_factory=dict)
 
 
 def violations(history: History) -> Iterator[str]:
@@ -98,6 +101,8 @@ def violations(history: History) -> Iterator[str]:
     yield from model.check_real_time()
     for name, watch in history.watches.items():
         yield from _check_watch(name, watch, history.order)
+    for name, contents in history.mirrors.items():
+        yield from _check_mirror(name, contents, model.states)
     revisions = [change.revision for change in history.order]
     for call in history.calls:
         if call.kind == "watch" and call.outcome == OK:
@@ -116,6 +121,22 @@ def _check_watch(name: str, watch: list[Change], order: list[Change]) -> Iterato
         yield f"wrong watch: {name} has received {len(watch)} of {len(order)} changes"
 
 
+def _check_mirror(name: str, contents: list[State], states: list[State]) -> Iterator[str]:
+    """Check that a mirror shows only states that have existed, in their order. It may lag behind and skip some."""
+    position = 0
+    for content in contents:
+        previous = position
+        while position < len(states) and _with_prefix(states[position], DATA) != content:
+            position += 1
+        if position == len(states):
+            yield f"wrong mirror: {name} has shown {content} after {_with_prefix(states[previous], DATA)}"
+            return
+
+
+def _with_prefix(state: State, prefix: str) -> State:
+    return {key: record for key, record in state.items() if key.startswith(prefix)}
+
+
 def _holder(state: State) -> int | None:
     """Return the fencing token of the lock's holder."""
     return min((record.create_revision for key, record in state.items() if key.startswith(LOCK)), default=None)
@@ -129,7 +150,9 @@ def _is_condition_true(call: Call, state: State) -> bool:
 
 
 def _count(state: State) -> int:
-    return int(state[COUNTER].value) if COUNTER in state else 0
+    if COUNTER in state and state[COUNTER].value.isdecimal():
+        return int(state[COUNTER].value)
+    return 0
 
 
 def _execute(call: Call, state: State, revision: int) -> dict[str, Record | None]:
@@ -149,7 +172,7 @@ def _execute(call: Call, state: State, revision: int) -> dict[str, Record | None
 def _explains(state: State, call: Call) -> bool:
     """Return whether a call that has written nothing can get its result in this state."""
     if call.kind in ("get", "range", "mirror"):
-        return call.result == {key: record for key, record in state.items() if key.startswith(call.prefix)}
+        return call.result == _with_prefix(state, call.prefix)
     if call.kind in ("acquire", "is-held"):
         return call.result == _holder(state)
     if call.kind == "revoke":
@@ -162,6 +185,23 @@ class _Bound(NamedTuple):
 
     position: int
     evidence: object
+
+
+class _Floors:
+    """The latest position that the store is known to have reached, at each time."""
+
+    def __init__(self) -> None:
+        self._times = [-inf]
+        self._floors = [_Bound(0, "the start")]
+
+    def add(self, seconds: float, bound: _Bound) -> None:
+        """Add evidence, in the order of the times."""
+        if bound.position > self._floors[-1].position:
+            self._times.append(seconds)
+            self._floors.append(bound)
+
+    def before(self, seconds: float) -> _Bound:
+        return self._floors[bisect_left(self._times, seconds) - 1]
 
 
 class _Model:
@@ -177,6 +217,7 @@ class _Model:
         self._revisions = [0]
         #: The revision of each executed write, by the number of its call.
         self._executed: dict[int, int] = {}
+        self._ended_leases: set[int] = set()
 
     def replay(self) -> Iterator[str]:
         """Check each change against the call that has caused it."""
@@ -214,6 +255,8 @@ class _Model:
             yield f"wrong result: expected {result} for {call}"
         if not _is_condition_true(call, state):
             yield f"false condition: revision {change.revision} comes from {call}, in {state} with the holder {_holder(state)}"
+        if call.lease in self._ended_leases:
+            yield f"write with an ended lease: revision {change.revision} comes from {call}"
         if (expected := _execute(call, state, change.revision)) != change.events:
             yield f"wrong events: expected {expected} for {call}, but got {change}"
 
@@ -222,6 +265,7 @@ class _Model:
         if lease is None:
             yield f"deleted without a call: {key} in {change}"
             return
+        self._ended_leases.add(lease)
         calls = self._by_lease[lease]
         ends = [call.expires_at for call in calls]
         ends += [call.began_at for call in calls if call.kind == "revoke" and call.outcome != NOT_DONE]
@@ -234,45 +278,58 @@ class _Model:
         return bisect_right(self._revisions, revision) - 1
 
     def check_real_time(self) -> Iterator[str]:
-        """Check that each call takes effect after all that had happened when it began, and before all writes that began later."""
-        calls = self._history.calls
-        reached = [(change.seen_at, _Bound(self._position(change.revision), change)) for change in self._history.order]
-        unreached = []
+        """Check that each call takes effect after all that had happened when it began, and before all writes that began later.
+
+        A call's *floor* is the latest position that the store is known to have reached when the call began. Its *ceiling* is the
+        earliest position that the store cannot have reached when the call ended.
+        """
+        calls = sorted(self._history.calls, key=lambda call: call.ended_at)
+        ceilings = self._ceilings()
+        observed = _Floors()
+        for change in self._history.order:
+            observed.add(change.seen_at, _Bound(self._position(change.revision), change))
+        returned = _Floors()
         for call in calls:
-            executed_revision = self._executed.get(call.number)
-            if executed_revision is not None:
-                unreached.append((call.began_at, _Bound(self._position(executed_revision), call)))
-            revision = executed_revision or call.revision
-            if call.outcome == OK and revision is not None:
-                reached.append((call.ended_at, _Bound(self._position(revision), call)))
-        reached_times, floors = _running(max, reached, _Bound(0, "the start"))
-        # With negated times, the same search finds the writes that began after a given time.
-        negated = [(-seconds, bound) for seconds, bound in unreached]
-        unreached_times, ceilings = _running(min, negated, _Bound(len(self.states), "the end"))
-        for call in calls:
-            floor = floors[bisect_left(reached_times, call.began_at)]
+            floor = max(observed.before(call.began_at), returned.before(call.began_at), key=lambda bound: bound.position)
             if call.number in self._executed:
-                if self._position(self._executed[call.number]) <= floor.position:
+                position = self._position(self._executed[call.number])
+                if position <= floor.position:
                     yield f"write too early: {call} began after {floor.evidence}, but is not ordered after it"
             elif call.outcome == OK and call.kind != "watch":
-                yield from self._check_read(call, floor, ceilings[bisect_left(unreached_times, -call.ended_at)])
+                ceiling = ceilings[call.ended_at]
+                position = self._first_explanation(call, range(floor.position, ceiling.position))
+                if position is None:
+                    yield _unexplained(call, floor, ceiling)
+                    continue
+            else:
+                continue
+            if call.outcome == OK:
+                returned.add(call.ended_at, _Bound(position, call))
 
-    def _check_read(self, call: Call, floor: _Bound, ceiling: _Bound) -> Iterator[str]:
-        positions = range(floor.position, ceiling.position)
-        if call.revision is not None:
-            positions = [position for position in positions if position == self._position(call.revision)]
-        if any(_explains(self.states[position], call) for position in positions):
-            return
-        is_write = call.result is not None and (call.put or call.kind == "increment")
-        rule = "lost write" if is_write else "impossible result"
-        yield f"{rule}: no state explains {call}, which began after {floor.evidence}, and ended before {ceiling.evidence}"
+    def _ceilings(self) -> dict[float, _Bound]:
+        """Return the ceiling for each time at which a call has ended."""
+        writes = sorted((self._by_number[number] for number in self._executed), key=lambda call: call.began_at)
+        ceiling = _Bound(len(self.states), "the end")
+        ceilings = {}
+        for ended_at in sorted({call.ended_at for call in self._history.calls}, reverse=True):
+            while writes and writes[-1].began_at > ended_at:
+                write = writes.pop()
+                position = self._position(self._executed[write.number])
+                if position < ceiling.position:
+                    ceiling = _Bound(position, write)
+            ceilings[ended_at] = ceiling
+        return ceilings
+
+    def _first_explanation(self, call: Call, positions: range) -> int | None:
+        """Return the first of the positions at which a call that has written nothing can get its result."""
+        for position in positions:
+            is_reported = call.revision is None or position == self._position(call.revision)
+            if is_reported and _explains(self.states[position], call):
+                return position
+        return None
 
 
-def _running(choose, bounds: list[tuple[float, _Bound]], initial: _Bound) -> tuple[list[float], list[_Bound]]:
-    """Return the sorted times, and for each number of these times, the bound that `choose` picks among so many."""
-    bounds = sorted(bounds, key=lambda timed: timed[0])
-
-    def stronger(one: _Bound, other: _Bound) -> _Bound:
-        return choose(one, other, key=lambda bound: bound.position)
-
-    return [seconds for seconds, _ in bounds], list(accumulate((bound for _, bound in bounds), stronger, initial=initial))
+def _unexplained(call: Call, floor: _Bound, ceiling: _Bound) -> str:
+    is_write = call.result is not None and (call.put or call.kind == "increment")
+    rule = "lost write" if is_write else "impossible result"
+    return f"{rule}: no state explains {call}, which began after {floor.evidence}, and ended before {ceiling.evidence}"

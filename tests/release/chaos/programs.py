@@ -13,15 +13,17 @@ from typing import Any
 import hraft
 from hraft import Compare, Delete, Put
 from tests.release.chaos import model
-from tests.release.chaos.model import Call, Change, Record
+from tests.release.chaos.model import TTL_SECONDS, Call, Change, Record
 from tests.release.chaos.relays import Relay
 from tests.release.chaos.runtimes import Runtime, result_of
 
-TTL_SECONDS = 2
+#: No key may begin with one of these, because the model treats a get as the read of a prefix.
 _KEYS = [model.DATA + name for name in "abcde"]
 _WORKERS_COUNT = 3
 #: How often a holder of the lock is cut off for longer than the lock's time to live.
 _CUT_OFF_CHANCE = 0.15
+#: How often a holder keeps the lock for longer than that without being cut off, so that it depends on renewals.
+_LONG_HOLD_CHANCE = 0.15
 _TIMEOUTS = {"timeout_seconds": 1, "deadline_seconds": 2}
 #: A watch and a mirror must get through any sequence of faults.
 _PATIENCE_SECONDS = 600
@@ -51,14 +53,16 @@ def _change(change: hraft.Change) -> Change:
 
 
 class Program:
-    """Two clients, of which only one has a session, with a watch, a mirror, and workers that share them."""
+    """Two clients, of which only one has a session, with a watch, two mirrors, and workers that share them."""
 
     def __init__(self, runtime: Runtime, relay: Relay, calls: list[Call], seed: int) -> None:
         self.runtime = runtime
         self.relay = relay
         self.calls = calls
         self.watched: list[Change] = []
-        #: Unexpected exceptions, which would otherwise only make the program fall silent.
+        #: The successive contents of a mirror on which `sync` is never called, since that would hide a broken watch.
+        self.mirrored: list[dict[str, Any]] = []
+        #: Unexpected exceptions, which would otherwise end a task unnoticed.
         self.errors: list[str] = []
         self.is_stopping = False
         self.is_closing = False
@@ -98,13 +102,18 @@ class Program:
             for name, is_idempotent in (("with session", True), ("without session", False)):
                 client = self.runtime.client_class(endpoints, idempotent=is_idempotent, **_TIMEOUTS, **options)
                 clients[f"{self.runtime.name} {name}"] = await enter(client)
-            mirror = await enter(client.mirror(model.DATA, start_timeout_seconds=_PATIENCE_SECONDS))
-            self._spawn(self._watch(client))
+            with_session, without_session = clients.values()
+            mirror = await enter(without_session.mirror(model.DATA, start_timeout_seconds=_PATIENCE_SECONDS))
+            unsynced = await enter(with_session.mirror(model.DATA, start_timeout_seconds=_PATIENCE_SECONDS))
+            self._spawn(self._watch(without_session))
             for number in range(_WORKERS_COUNT):
                 worker = _Worker(self, clients, mirror, random.Random(f"{self._seed} {self.runtime.name} {number}"))
                 self._workers.append(worker)
                 self._spawn(worker.run())
             while not self.is_closing:
+                content = _records(unsynced.values())
+                if content not in self.mirrored[-1:]:
+                    self.mirrored.append(content)
                 await result_of(self.runtime.sleep(0.1))
 
     async def _watch(self, client: Any) -> None:
@@ -248,6 +257,8 @@ class _Worker:
         if self._chance.random() < _CUT_OFF_CHANCE:
             self._program.relay.hold(TTL_SECONDS + 1.0)
             await self._sleep(self._chance.uniform(0.0, TTL_SECONDS + 1.0))
+        elif self._chance.random() < _LONG_HOLD_CHANCE:
+            await self._sleep(TTL_SECONDS + 0.2)
         for _ in range(3):
             with self._calling("is-held") as call:
                 if not lock.is_held:

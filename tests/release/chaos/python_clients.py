@@ -21,7 +21,7 @@ from hraft.client.routing.endpoints import EndpointList
 from tests.release.chaos import achievements, model
 from tests.release.chaos.ending import SETTLE_SECONDS
 from tests.release.chaos.faults import JOINERS_COUNT
-from tests.release.chaos.model import Change, History, Record
+from tests.release.chaos.model import Change, History, Record, State
 from tests.release.chaos.nodes import Connection, Node
 from tests.release.chaos.programs import Program, new_call
 from tests.release.chaos.relays import Relay
@@ -29,12 +29,13 @@ from tests.release.chaos.runtimes import in_thread, start_event_loop, start_runt
 from tests.release.chaos.stage import Stage
 
 _SHOWN_COUNT = 5
+_LAST_KEY = model.DATA + "last"
 #: The observer tries another node if its watch is quiet for this long.
 _QUIET_SECONDS = 1.0
 
 
 class PythonClients:
-    """Runs a program with each of the three clients, until `judge` is called."""
+    """Runs a program with each of the three clients, until `finish` is called."""
 
     def __init__(self, stage: Stage, seed: int) -> None:
         self._stage = stage
@@ -42,13 +43,16 @@ class PythonClients:
         self.history = History()
         self._programs: list[Program] = []
         self._errors: list[str] = []
+        self._observed_line = b""
+        self._last_revision: int | None = None
         self._is_closed = False
         self._cleanup = ExitStack()
 
     def start(self) -> None:
         """Start the relays, the programs and the observer."""
         stage, network = self._stage, self._stage.network
-        log = logging.FileHandler(stage.folder / "clients.log")
+        # In this mode, a message at the interpreter's exit does not open the file again, which may be deleted by then.
+        log = logging.FileHandler(stage.folder / "clients.log", mode="w")
         log.setFormatter(logging.Formatter("%(asctime)s %(threadName)s %(name)s %(message)s"))
         logging.getLogger().addHandler(log)
         options = {}
@@ -97,6 +101,7 @@ class PythonClients:
         since = order[-1].revision if order else 0
         with closing(Connection(node.network, node.place, _QUIET_SECONDS)) as connection:
             for line in connection.stream(f"/v1/watch?prefix={model.PREFIX}&since={since}"):
+                self._observed_line = line
                 message = json.loads(line) if line.endswith(b"\n") else {}
                 if message.get("type") == "change":
                     events = {event["key"]: _record(event) for event in message["events"]}
@@ -108,43 +113,64 @@ class PythonClients:
         """Return what the run must still achieve before a pass means anything."""
         return achievements.missing(self.history, {program.runtime.name: program.relay.losses for program in self._programs})
 
-    def judge(self) -> list[str]:
+    def finish(self) -> list[str]:
         """Stop the programs after the last fault, and return the first violations."""
         for program in self._programs:
             program.is_stopping = True
         found = []
         if not _wait(lambda: all(program.is_idle for program in self._programs)):
             found.append(f"a call has not returned: {[str(call) for call in self.history.calls if call.ended_at == model.inf]}")
-        # If these waits fail, the model names the keys or the watch.
-        _wait(self._have_leases_ended)
-        if _wait(self._write_last_key):
-            last_revision = self.history.calls[-1].result
-            watches = [self.history.order, *(program.watched for program in self._programs)]
-            _wait(lambda: all(watch and watch[-1].revision >= last_revision for watch in watches))
-            # A delayed request can still arrive, so compare only the changes up to the last key.
-            order, *watched = [[change for change in watch if change.revision <= last_revision] for watch in watches]
-            names = [f"the {program.runtime.name} program" for program in self._programs]
-            self.history = History(self.history.calls, order, dict(zip(names, watched, strict=True)))
-            found += islice(model.violations(self.history), _SHOWN_COUNT)
-        else:
-            found.append("the last write of the programs has not succeeded")
+        # If this wait fails because of a lease, the model names its keys.
+        _wait(self._write_last_key)
+        found += self._violations()
         found += self._errors + [error for program in self._programs for error in program.errors]
         if missing := self.missing():
             found.append(f"the run has achieved too little, because it had no: {', '.join(missing)}")
         return found
 
-    def _have_leases_ended(self) -> bool:
-        reply = random.choice(self._stage.nodes).ask("GET", f"/v1/kv?prefix={model.PREFIX}")
-        return reply is not None and reply.status == 200 and all(pair["lease"] is None for pair in reply.json()["kvs"])
-
     def _write_last_key(self) -> bool:
-        call = new_call("put", "the run", put=(model.PREFIX + "end",))
+        """Write the key that ends the history, and return whether no key had a lease at that revision."""
+        call = new_call("put", "the run", put=(_LAST_KEY,))
         self.history.calls.append(call)
-        reply = random.choice(self._stage.nodes).ask("PUT", f"/v1/kv/{call.put[0]}", str(call.number).encode())
+        node = random.choice(self._stage.nodes)
+        reply = node.ask("PUT", f"/v1/kv/{_LAST_KEY}", str(call.number).encode())
         call.ended_at = time.monotonic()
-        if reply is not None and reply.status in (200, 201):
-            call.outcome, call.result = model.OK, reply.json()["revision"]
-        return call.outcome == model.OK
+        if reply is None or reply.status not in (200, 201):
+            return False
+        call.outcome = model.OK
+        call.result = self._last_revision = reply.json()["revision"]
+        reply = node.ask("GET", f"/v1/kv?prefix={model.PREFIX}")
+        if reply is None or reply.status != 200 or reply.json()["revision"] != self._last_revision:
+            return False
+        return all(pair["lease"] is None for pair in reply.json()["kvs"])
+
+    def _violations(self) -> list[str]:
+        """Check the history up to the last key. A delayed request can still arrive after that."""
+        last_revision = self._last_revision
+        if last_revision is None:
+            return ["the last write of the programs has not succeeded"]
+
+        def has_ended(watch: list[Change]) -> bool:
+            return bool(watch) and watch[-1].revision >= last_revision
+
+        def has_last_key(content: State) -> bool:
+            return _LAST_KEY in content and content[_LAST_KEY].mod_revision >= last_revision
+
+        def until_end(watch: list[Change]) -> list[Change]:
+            return [change for change in watch if change.revision <= last_revision]
+
+        if not _wait(lambda: has_ended(self.history.order)):
+            return [f"the observer has not received revision {last_revision}; its last line was {self._observed_line!r}"]
+        found = []
+        history = History(self.history.calls, until_end(self.history.order))
+        for program in self._programs:
+            name = f"the {program.runtime.name} program"
+            _wait(lambda program=program: has_ended(program.watched))
+            if not _wait(lambda program=program: any(map(has_last_key, program.mirrored[-1:]))):
+                found.append(f"the mirror of {name} has not reached revision {last_revision}: {program.mirrored[-1:]}")
+            history.watches[name] = until_end(program.watched)
+            history.mirrors[name] = [content for content in program.mirrored if not has_last_key(content)]
+        return found + list(islice(model.violations(history), _SHOWN_COUNT))
 
     def summary(self) -> str:
         """Return a line for the report."""
@@ -158,15 +184,19 @@ class PythonClients:
         )
 
     def write_history(self, path: Path) -> None:
-        """Write one JSON line for each call, and for each change that the observer or a program has received."""
+        """Write one JSON line for each call, each change that a watch has received, and each content of a mirror."""
         watches = {"the observer": self.history.order} | {program.runtime.name: program.watched for program in self._programs}
         with path.open("w", encoding="utf-8") as file:
             file.writelines(json.dumps(vars(call)) + "\n" for call in self.history.calls)
             for name, watch in watches.items():
                 file.writelines(json.dumps({"watch": name, **change._asdict()}) + "\n" for change in watch)
+            for program in self._programs:
+                file.writelines(json.dumps({"mirror": program.runtime.name, "content": each}) + "\n" for each in program.mirrored)
 
     def close(self) -> None:
-        """Close the clients. The threads of the event loops end with the process."""
+        """Close the clients. The threads of the event loops end with the process. Can be called twice."""
+        if self._is_closed:
+            return
         self._is_closed = True
         for program in self._programs:
             program.is_stopping = program.is_closing = True

@@ -187,7 +187,7 @@ class Run:
             seconds = f"{ending.SETTLE_SECONDS:g} s"
             violations.append(f"no write is acknowledged {seconds} after the last fault: {ending.describe(nodes)}")
         if self._python_clients is not None:
-            violations += self._python_clients.judge()
+            violations += self._python_clients.finish()
             self._python_clients.close()
         status = ending.wait_until_settled(nodes)
         settle_seconds = time.monotonic() - begun
@@ -231,5 +231,7 @@ class Run:
         """Stop all processes. Can be called twice."""
         for client in self._clients:
             client.stop()
+        if self._python_clients is not None:
+            self._python_clients.close()
         self.stage.end()
         self._mounts.close()

@@ -89,10 +89,53 @@ def watch_briefly(history, since, place):
     history.calls.append(Call("watch", 30, outcome=OK, since=since, result=history.order[place]))
 
 
+def mirror(history, *revisions):
+    """Add a mirror that shows key B as each of these revisions has written it."""
+    history.mirrors["a program"] = [{B: events_of(history, revision)[B]} for revision in revisions]
+
+
+def add_call(history, kind, began_at, **fields):
+    number = 30 + len(history.calls)
+    history.calls.append(Call(kind, number, began_at=began_at, ended_at=began_at + 0.05, outcome=OK, **fields))
+
+
+def read_new_and_then_old(history, **first_read):
+    """Read twice while the first put is in progress, and before the observer has seen it."""
+    edit(history, 1, ended_at=1.8)
+    add_call(history, "range", 1.1, prefix=A, result=dict(events_of(history, 1)), **first_read)
+    add_call(history, "get", 1.3, prefix=A, result={})
+
+
+def hold_twice(history):
+    add_call(history, "acquire", 13.1, result=10)
+    add_call(history, "is-held", 13.5, result=9)
+
+
+def miss_write_in_doubt(history):
+    edit(history, 1, outcome=UNKNOWN, result=None, began_at=0.1, ended_at=0.2)
+    add_call(history, "get", 0.5, prefix=A, result={})
+
+
+def watch_wrong_value(history):
+    watch(history, range(12))
+    history.watches["a program"][0] = Change(1, {A: Record("other", 1, 1, 1, None)}, 1.9)
+
+
+def use_ended_lease(history):
+    history.calls.append(Call("leased-put", 30, put=(A,), lease=7))
+    add_change(history, {A: Record("30", 20, 20, 1, 7)})
+
+
+def count_from_garbage(history):
+    events_of(history, 2)[COUNTER] = Record("garbage", 2, 2, 1, None)
+
+
 WRONG = [
     ("wrong order", lambda history: history.order.append(history.order[-1])),
     ("write without a call", lambda history: add_change(history, {A: Record("99", 20, 20, 1, None)})),
     ("write without a call", lambda history: add_change(history, {A: Record("garbage", 20, 20, 1, None)})),
+    ("write without a call", count_from_garbage),
+    ("write with an ended lease", use_ended_lease),
     ("executed twice", lambda history: add_change(history, {A: Record("1", 20, 20, 1, None)})),
     ("executed twice", lambda history: add_change(history, {COUNTER: Record("34", 2, 20, 3, None)})),
     ("reported as not done", lambda history: edit(history, 1, outcome=NOT_DONE)),
@@ -108,7 +151,13 @@ WRONG = [
     ("lease ends in part", keep_leased_key),
     ("lease never ends", lambda history: events_of(history, 15).clear()),
     ("write too early", lambda history: edit(history, 1, began_at=2.6, ended_at=2.7)),
+    ("write too early", lambda history: edit(history, 1, began_at=1.95, ended_at=1.96)),
     ("lost write", lose_last_increment),
+    ("lost write", lambda history: edit(history, 5, result=5)),
+    ("impossible result", read_new_and_then_old),
+    ("impossible result", lambda history: read_new_and_then_old(history, revision=1)),
+    ("impossible result", hold_twice),
+    ("impossible result", lambda history: add_call(history, "range", 3.0, prefix=DATA, result={}, revision=2)),
     ("impossible result", lambda history: edit(history, 3, result={})),
     ("impossible result", lambda history: edit(history, 3, result={A: Record("7", 7, 7, 1, 7)})),
     ("impossible result", lambda history: edit(history, 5, compare={A: 0})),
@@ -120,6 +169,9 @@ WRONG = [
     ("wrong watch", lambda history: watch(history, [0, *range(2, 12)])),
     ("wrong watch", lambda history: watch(history, [0, *range(12)])),
     ("wrong watch", lambda history: watch(history, range(11))),
+    ("wrong watch", watch_wrong_value),
+    ("wrong mirror", lambda history: mirror(history, 11, 4)),
+    ("wrong mirror", lambda history: history.mirrors.update(program=[events_of(history, 1) | {B: events_of(history, 4)[B]}])),
     ("wrong watch", lambda history: watch_briefly(history, since=2, place=3)),
 ]
 
@@ -147,8 +199,9 @@ def test_each_rule_has_a_wrong_history():
         lambda history: history.calls.append(Call("put", 30, put=(A,), outcome=NOT_DONE)),
         lambda history: edit(history, 3, began_at=1.2, result={}),
         lambda history: revoke(history, UNKNOWN, 8.0),
+        miss_write_in_doubt,
+        lambda history: mirror(history, 4, 11),
     ],
-    ids=["watch", "brief watch", "late write", "write in doubt", "failed write", "concurrent read", "revocation in doubt"],
 )
 def test_a_right_history_is_accepted(change):
     history = right_history()
@@ -176,6 +229,8 @@ def test_a_run_must_achieve_enough():
     for client in ("asyncio with session", "asyncio without session"):
         history.calls += [Call(kind, 0, client, outcome=OK, result=1) for kind in achievements.KINDS]
     history.calls.append(Call("put", 0, "asyncio without session", ended_at=1.0))
+    add_call(history, "fenced-put", 12.0, fence=9, result=12)
+    history.calls.append(Call("is-held", 0, outcome=NOT_DONE))
     assert [] == achievements.missing(history, losses)
 
     history.calls = [call for call in history.calls if call.kind != "fenced-put" and call.number != 14 and call.outcome == OK]
@@ -187,5 +242,7 @@ def test_a_run_must_achieve_enough():
         "fenced-put by asyncio without session",
         "unknown outcome for asyncio without session",
         "write with an old fencing token",
+        "fenced write after a renewal",
+        "lost lock",
         "expired lease",
     ]
