@@ -9,7 +9,7 @@ from tests.release.chaos.model import DATA, NOT_DONE, OK, TTL_SECONDS, UNKNOWN, 
 from tests.release.chaos.relays import LOSSES
 
 #: Each client must have completed each of these calls, with and without a session.
-KINDS = ("put", "put-if", "txn", "increment", "leased-put", "fenced-put", "get", "range", "mirror", "watch", "acquire")
+KINDS = ("put", "put-if", "txn", "increment", "leased-put", "get", "range", "mirror", "watch")
 
 
 def missing(history: History, losses: Mapping[str, Counter[str]]) -> list[str]:
@@ -20,8 +20,12 @@ def missing(history: History, losses: Mapping[str, Counter[str]]) -> list[str]:
     found = []
     for program, lost in losses.items():
         found += [f"response lost by {loss} for {program}" for loss in LOSSES if not lost[loss]]
-        for client in (f"{program} with session", f"{program} without session"):
+        clients = (f"{program} with session", f"{program} without session")
+        for client in clients:
             found += [f"{kind} by {client}" for kind in KINDS if (client, kind) not in succeeded]
+        # All workers compete for one lock, so a single client can wait long for its turn.
+        if not any((client, "fenced-put") in succeeded for client in clients):
+            found.append(f"fenced write by {program}")
         if f"{program} without session" not in in_doubt:
             found.append(f"unknown outcome for {program} without session")
     if not any(call.fence is not None and call.outcome == OK and call.result is None for call in calls):

@@ -23,7 +23,8 @@ _WORKERS_COUNT = 3
 #: How often a holder of the lock is cut off for longer than the lock's time to live.
 _CUT_OFF_CHANCE = 0.15
 #: How often a holder keeps the lock for longer than that without being cut off, so that it depends on renewals.
-_LONG_HOLD_CHANCE = 0.15
+#: Each program does so every time until it has succeeded once.
+_LONG_HOLD_CHANCE = 0.05
 _TIMEOUTS = {"timeout_seconds": 1, "deadline_seconds": 2}
 #: A watch and a mirror must get through any sequence of faults.
 _PATIENCE_SECONDS = 600
@@ -64,6 +65,7 @@ class Program:
         self.mirrored: list[dict[str, Any]] = []
         #: Unexpected exceptions, which would otherwise end a task unnoticed.
         self.errors: list[str] = []
+        self.has_renewed_lock = False
         self.is_stopping = False
         self.is_closing = False
         self.is_closed = False
@@ -257,7 +259,7 @@ class _Worker:
         if self._chance.random() < _CUT_OFF_CHANCE:
             self._program.relay.hold(TTL_SECONDS + 1.0)
             await self._sleep(self._chance.uniform(0.0, TTL_SECONDS + 1.0))
-        elif self._chance.random() < _LONG_HOLD_CHANCE:
+        elif not self._program.has_renewed_lock or self._chance.random() < _LONG_HOLD_CHANCE:
             await self._sleep(TTL_SECONDS + 0.2)
         for _ in range(3):
             with self._calling("is-held") as call:
@@ -266,6 +268,8 @@ class _Worker:
                 call.result = fence.revision
             with self._calling("fenced-put", fence=fence.revision, put=(key,)) as call:
                 _keep_result(call, await result_of(lock.put(key, str(call.number))))
+                if call.began_at > acquiring.ended_at + TTL_SECONDS:
+                    self._program.has_renewed_lock = True
             await self._sleep(0.05)
         await result_of(lock.release())
         with self._calling("txn", fence=fence.revision, put=(key,)) as call:

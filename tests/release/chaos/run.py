@@ -25,7 +25,7 @@ CALM_SECONDS = (0.5, 3.0)
 #: Maximum extension of a run in which some kinds of faults have not occurred yet. Upgrades get this time for each node.
 EXTRA_SECONDS = 60.0
 #: Maximum extension of a run in which the Python clients have achieved too little so far.
-PYTHON_CLIENTS_EXTRA_SECONDS = 180.0
+PYTHON_CLIENTS_EXTRA_SECONDS = 300.0
 _LOOK_SECONDS = 0.05
 
 

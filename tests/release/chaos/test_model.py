@@ -229,7 +229,7 @@ def test_a_run_must_achieve_enough():
     for client in ("asyncio with session", "asyncio without session"):
         history.calls += [Call(kind, 0, client, outcome=OK, result=1) for kind in achievements.KINDS]
     history.calls.append(Call("put", 0, "asyncio without session", ended_at=1.0))
-    add_call(history, "fenced-put", 12.0, fence=9, result=12)
+    add_call(history, "fenced-put", 12.0, client="asyncio with session", fence=9, result=12)
     history.calls.append(Call("is-held", 0, outcome=NOT_DONE))
     assert [] == achievements.missing(history, losses)
 
@@ -238,8 +238,7 @@ def test_a_run_must_achieve_enough():
     del losses["asyncio"]["reset"]
     assert achievements.missing(history, losses) == [
         "response lost by reset for asyncio",
-        "fenced-put by asyncio with session",
-        "fenced-put by asyncio without session",
+        "fenced write by asyncio",
         "unknown outcome for asyncio without session",
         "write with an old fencing token",
         "fenced write after a renewal",
