@@ -1,12 +1,14 @@
-"""The order in which the writes of one client get their serials."""
+"""The order in which the writes of one client get their serials, and the outcome of a write that has waited for one."""
 
 from __future__ import annotations
 
 from collections import Counter
 
 import pytest
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 
+from hraft import OutcomeUnknown
 from tests.client.client_cases import ClientTestCase
 
 pytestmark = pytest.mark.slow
@@ -43,3 +45,18 @@ class OrderTests(ClientTestCase):
         self.assertEqual(64, len(self.requests("PUT")))
         for _ in range(65):
             self.done(self.client.put("a", "1"), seconds=0.5)
+
+
+class OutcomeTests(ClientTestCase):
+    def test_a_write_that_has_waited_for_its_session_can_be_in_doubt(self):
+        """The first write opens the session, is executed, and never gets its response."""
+
+        def lose_responses_to_writes(received):
+            response = self.cluster.answer(received)
+            if received.method == "PUT":
+                return Deferred()
+            return succeed(response)
+
+        self.cluster.faults.extend([lose_responses_to_writes] * 100)
+        self.fails(OutcomeUnknown, self.client.put("a", "1"), seconds=31)
+        self.assertEqual(b"1", self.done(self.client.get("a")).value)
