@@ -27,7 +27,13 @@ def _arguments(words: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.release.chaos", description=__doc__)
     parser.add_argument("--nodes", type=int, choices=(3, 5), default=3)
     length = parser.add_mutually_exclusive_group()
-    length.add_argument("--seconds", type=float, default=60.0, help="how long there are faults [default: %(default)g]")
+    length.add_argument(
+        "--seconds",
+        type=float,
+        default=60.0,
+        help="how long there are faults; a run that lacks a kind of fault or call continues for a few minutes "
+        "[default: %(default)g]",
+    )
     length.add_argument("--minutes", type=float)
     parser.add_argument("--seed", type=int, help="chooses the faults and what clients ask [default: any]")
     usual = ",".join(kind for kind in FAULTS if kind not in ("clock", "power-cut", "upgrade"))
@@ -60,6 +66,8 @@ def _arguments(words: list[str] | None) -> argparse.Namespace:
         parser.error("the fault upgrade needs --release")
     if found.tls and "clock" in found.faults:
         parser.error("--tls and the fault clock: certificates are valid by the wall clock")
+    if found.folder is not None and not found.folder.is_dir():
+        parser.error(f"--folder: {found.folder} is not a directory")
     if found.seed is None:
         found.seed = random.SystemRandom().randrange(1_000_000)
     if found.minutes is not None:
@@ -141,6 +149,8 @@ def main(words: list[str] | None = None) -> int:
             run.keep_history()
         raise
     finally:
+        # A second Ctrl-C must not leave nodes, mounts or namespaces behind.
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
         if run is not None:
             run.close()
         if network is not None:

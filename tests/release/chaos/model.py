@@ -125,12 +125,25 @@ def _check_mirror(name: str, contents: list[State], states: list[State]) -> Iter
     """Check that a mirror shows only states that have existed, in their order. It may lag behind and skip some."""
     position = 0
     for content in contents:
-        previous = position
         while position < len(states) and _with_prefix(states[position], DATA) != content:
             position += 1
         if position == len(states):
-            yield f"wrong mirror: {name} has shown {content} after {_with_prefix(states[previous], DATA)}"
+            yield f"wrong mirror: {name} {_mirror_difference(content, states)}"
             return
+
+
+def _mirror_difference(content: State, states: list[State]) -> str:
+    """Describe how a mirror's content differs from the store at the time of the content's newest write."""
+    revision = _newest_revision(content)
+    state = next((state for state in states if _newest_revision(state) >= revision), states[-1])
+    stored = _with_prefix(state, DATA)
+    keys = sorted(key for key in content.keys() | stored.keys() if content.get(key) != stored.get(key))
+    differences = [f"{key} as {content.get(key, 'missing')} instead of {stored.get(key, 'missing')}" for key in keys]
+    return f"has shown the write of revision {revision} with {'; '.join(differences) or 'a content older than its previous one'}"
+
+
+def _newest_revision(state: State) -> int:
+    return max((record.mod_revision for record in state.values()), default=0)
 
 
 def _with_prefix(state: State, prefix: str) -> State:

@@ -27,6 +27,9 @@ EXTRA_SECONDS = 60.0
 #: Maximum extension of a run in which the Python clients have achieved too little so far.
 PYTHON_CLIENTS_EXTRA_SECONDS = 300.0
 _LOOK_SECONDS = 0.05
+#: How often an extended run says what it still lacks, and how many of those things it names.
+_NOTICE_SECONDS = 30.0
+_NAMED_COUNT = 3
 
 
 @dataclass
@@ -121,7 +124,11 @@ class Run:
     def _torment(self) -> None:
         begun = time.monotonic()
         calm_until, epoch_ends = begun + 1.0, begun + EPOCH_SECONDS
+        next_notice_at = begun + self._seconds
         while self._goes_on((now := time.monotonic()) - begun) and not self.stage.violations:
+            if now >= next_notice_at:
+                self._announce_extension(now - begun)
+                next_notice_at = now + _NOTICE_SECONDS
             for kind in [kind for kind, (_, due_at) in self._active.items() if due_at <= now]:
                 self._go_on(kind)
             if now >= epoch_ends:
@@ -136,15 +143,29 @@ class Run:
             time.sleep(_LOOK_SECONDS)
 
     def _goes_on(self, seconds: float) -> bool:
-        """Give a slow machine enough time for one fault of each kind, and for each kind of call."""
-        if self._is_upgrade_unfinished():
-            return seconds < self._seconds + EXTRA_SECONDS * self._nodes_count
         if seconds < self._seconds:
             return True
-        if self._python_clients is not None and self._python_clients.missing():
-            return seconds < self._seconds + PYTHON_CLIENTS_EXTRA_SECONDS
-        is_missing = any(kind not in self.stage.injected for kind in self._kinds)
-        return is_missing and seconds < self._seconds + EXTRA_SECONDS
+        _, extra_seconds = self._extension()
+        return seconds < self._seconds + extra_seconds
+
+    def _extension(self) -> tuple[list[str], float]:
+        """Return what the run still lacks, and by how many seconds it may be extended for that."""
+        if self._is_upgrade_unfinished():
+            return ["upgrade and downgrade of each node"], EXTRA_SECONDS * self._nodes_count
+        if self._python_clients is not None and (missing := self._python_clients.missing()):
+            return missing, PYTHON_CLIENTS_EXTRA_SECONDS
+        if missing := [kind for kind in self._kinds if kind not in self.stage.injected]:
+            return missing, EXTRA_SECONDS
+        return [], 0.0
+
+    def _announce_extension(self, seconds: float) -> None:
+        missing, extra_seconds = self._extension()
+        if missing:
+            more = f" and {len(missing) - _NAMED_COUNT} more" if len(missing) > _NAMED_COUNT else ""
+            self.stage.say(
+                f"continuing for up to {self._seconds + extra_seconds - seconds:.0f} s, "
+                f"because the run has had no: {', '.join(missing[:_NAMED_COUNT])}{more}"
+            )
 
     def _is_upgrade_unfinished(self) -> bool:
         return self._has_upgrades and "upgrade" not in self._finished_kinds

@@ -183,6 +183,15 @@ def test_a_wrong_history_is_rejected(rule, spoil):
     assert rule in [text.partition(":")[0] for text in model.violations(history)]
 
 
+def test_a_mirror_that_misses_a_deletion_is_reported_with_that_key():
+    history = right_history()
+    history.mirrors["program"] = [events_of(history, 1) | {B: events_of(history, 4)[B]}]
+    (text,) = model.violations(history)
+    assert "the write of revision 4" in text
+    assert f"{A} as {events_of(history, 1)[A]} instead of missing" in text
+    assert f"{B} as" not in text
+
+
 def test_each_rule_has_a_wrong_history():
     source = Path(model.__file__).read_text("utf-8")
     rules = {*re.findall(r'yield f"([a-z ]+):', source), "lost write", "impossible result"}

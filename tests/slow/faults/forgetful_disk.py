@@ -256,4 +256,9 @@ class Mount(mfusepy.FUSE):  # type: ignore[misc]
 if __name__ == "__main__":
     _, mountpoint, how, seed = sys.argv
     disk = ForgetfulDisk(random.Random(int(seed)) if how == "some" else None)
-    Mount(disk, mountpoint, foreground=True, nothreads=True, fsname="forgetful_disk")
+    try:
+        Mount(disk, mountpoint, foreground=True, nothreads=True, fsname="forgetful_disk")
+    except RuntimeError as error:
+        # libfuse returns 8 if a signal has ended its loop, as Ctrl-C in the terminal of a test does.
+        if error.args != (8,):
+            raise
