@@ -51,7 +51,7 @@ def no_usage_warnings(caplog, capfd):
     assert usage_warnings("\n".join([*logged, capfd.readouterr().err])) == []
 
 
-COUNTER = examples("client.md")[0]
+COUNTER = example("client.md", "counted to")
 #: The program as printed, and changed for the other clients as the page says.
 PROGRAMS = [
     COUNTER,

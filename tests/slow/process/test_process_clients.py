@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.client_examples import PROGRAMS, examples, no_usage_warnings, usage_warnings  # noqa: F401
+from tests.support.client_examples import PROGRAMS, example, no_usage_warnings, usage_warnings  # noqa: F401
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
 
 
@@ -39,7 +39,7 @@ def test_a_program_survives_its_leader(cluster: ProcessCluster, program: str) ->
 
 def test_the_program_with_a_watch(hraft_node):
     """It prints the lines that the page shows."""
-    [program] = [example for example in examples("client.md") if "client.watch(" in example]
+    program = example("client.md", "client.watch(")
     ending = program + '        if event.kind == "delete":\n            break\n'
     command = [sys.executable, "-c", ending]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
@@ -53,7 +53,7 @@ def test_the_application_of_the_tutorial(cluster: ProcessCluster) -> None:
     nodes = cluster.start(3)
     environment = {**cluster.environment, "HRAFT_ENDPOINTS": ",".join(f"http://{node.http_address}" for node in nodes)}
     cluster.write_all({"web/settings/greeting": "Hi", "web/settings/pause_seconds": "0.01"})
-    [program] = examples("tutorial.md")
+    program = example("tutorial.md", "client.elect(")
 
     def number() -> int:
         return int(cluster.leader().get("greetings") or 0)
