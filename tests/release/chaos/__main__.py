@@ -54,7 +54,7 @@ def _arguments(words: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--auth", action="store_true", help="nodes let in those only who say who they are")
     parser.add_argument("--folder", type=Path, help="where a failed run leaves its logs and history [default: a temporary one]")
     parser.add_argument("--keep", action="store_true", help="leave them after a run without violations too")
-    parser.add_argument("--quiet", action="store_true", help="do not tell each fault")
+    parser.add_argument("--quiet", action="store_true", help="print no progress, only the result")
     found = parser.parse_args(words)
     found.faults = [kind.strip() for kind in found.faults.replace("usual", usual).split(",")]
     unknown = [kind for kind in found.faults if kind not in FAULTS]

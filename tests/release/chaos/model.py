@@ -123,23 +123,31 @@ def _check_watch(name: str, watch: list[Change], order: list[Change]) -> Iterato
 
 def _check_mirror(name: str, contents: list[State], states: list[State]) -> Iterator[str]:
     """Check that a mirror shows only states that have existed, in their order. It may lag behind and skip some."""
+    stored = [_with_prefix(state, DATA) for state in states]
     position = 0
     for content in contents:
-        while position < len(states) and _with_prefix(states[position], DATA) != content:
-            position += 1
-        if position == len(states):
-            yield f"wrong mirror: {name} {_mirror_difference(content, states)}"
+        try:
+            position = stored.index(content, position)
+        except ValueError:
+            if content in stored:
+                yield f"wrong mirror: {name} has gone back from {stored[position]} to {content}"
+            else:
+                yield f"wrong mirror: {name} has shown a state that never existed, with {_differences(content, stored)}"
             return
 
 
-def _mirror_difference(content: State, states: list[State]) -> str:
-    """Describe how a mirror's content differs from the store at the time of the content's newest write."""
+def _differences(content: State, states: list[State]) -> str:
+    """Describe how a mirror's content differs from the most similar state since the newest write that it shows."""
+
+    def differing_keys(state: State) -> list[str]:
+        return sorted(key for key in content.keys() | state.keys() if content.get(key) != state.get(key))
+
     revision = _newest_revision(content)
-    state = next((state for state in states if _newest_revision(state) >= revision), states[-1])
-    stored = _with_prefix(state, DATA)
-    keys = sorted(key for key in content.keys() | stored.keys() if content.get(key) != stored.get(key))
-    differences = [f"{key} as {content.get(key, 'missing')} instead of {stored.get(key, 'missing')}" for key in keys]
-    return f"has shown the write of revision {revision} with {'; '.join(differences) or 'a content older than its previous one'}"
+    candidates = [state for state in states if _newest_revision(state) >= revision]
+    closest = min(candidates or states, key=lambda state: len(differing_keys(state)))
+    return "; ".join(
+        f"{key} as {content.get(key, 'missing')} instead of {closest.get(key, 'missing')}" for key in differing_keys(closest)
+    )
 
 
 def _newest_revision(state: State) -> int:

@@ -162,10 +162,8 @@ class Run:
         missing, extra_seconds = self._extension()
         if missing:
             more = f" and {len(missing) - _NAMED_COUNT} more" if len(missing) > _NAMED_COUNT else ""
-            self.stage.say(
-                f"continuing for up to {self._seconds + extra_seconds - seconds:.0f} s, "
-                f"because the run has had no: {', '.join(missing[:_NAMED_COUNT])}{more}"
-            )
+            left_seconds = self._seconds + extra_seconds - seconds
+            self.stage.say(f"waiting up to {left_seconds:.0f} s more for: {', '.join(missing[:_NAMED_COUNT])}{more}")
 
     def _is_upgrade_unfinished(self) -> bool:
         return self._has_upgrades and "upgrade" not in self._finished_kinds

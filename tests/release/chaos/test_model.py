@@ -187,9 +187,16 @@ def test_a_mirror_that_misses_a_deletion_is_reported_with_that_key():
     history = right_history()
     history.mirrors["program"] = [events_of(history, 1) | {B: events_of(history, 4)[B]}]
     (text,) = model.violations(history)
-    assert "the write of revision 4" in text
+    assert "a state that never existed" in text
     assert f"{A} as {events_of(history, 1)[A]} instead of missing" in text
     assert f"{B} as" not in text
+
+
+def test_a_mirror_that_returns_to_an_older_state_is_reported_with_both_states():
+    history = right_history()
+    newer = {B: events_of(history, 11)[B]}
+    history.mirrors["program"] = [newer, {}]
+    assert [f"wrong mirror: program has gone back from {newer} to {{}}"] == list(model.violations(history))
 
 
 def test_each_rule_has_a_wrong_history():

@@ -259,6 +259,5 @@ if __name__ == "__main__":
     try:
         Mount(disk, mountpoint, foreground=True, nothreads=True, fsname="forgetful_disk")
     except RuntimeError as error:
-        # libfuse returns 8 if a signal has ended its loop, as Ctrl-C in the terminal of a test does.
-        if error.args != (8,):
-            raise
+        # This includes Ctrl-C in the terminal of a test.
+        sys.exit(f"the forgetful disk has stopped, with libfuse's status {error}")
