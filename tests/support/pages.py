@@ -8,10 +8,16 @@ from textwrap import dedent
 from tests.support.paths import ROOT
 
 
+def command_blocks(text: str) -> list[str]:
+    """Return the indented blocks of a Markdown text. Indented lines inside a fenced block don't count."""
+    without_fences = re.sub(r"```.*?```", "", text, flags=re.DOTALL)
+    return re.findall(r"(?:^    .*\n)+", without_fences, re.MULTILINE)
+
+
 def blocks_of(page: str, heading: str) -> list[str]:
     """Return the blocks of commands between a heading and the next one."""
     section = (ROOT / "docs" / page).read_text("utf-8").partition(f"# {heading}\n")[2].partition("\n#")[0]
-    blocks = re.findall(r"(?:^    .*\n)+", section, re.MULTILINE)
+    blocks = command_blocks(section)
     assert blocks, heading
     return blocks
 

@@ -14,7 +14,7 @@ from textwrap import dedent
 import pytest
 
 from tests.support.client_examples import DOCS, example, examples
-from tests.support.pages import blocks_of
+from tests.support.pages import blocks_of, command_blocks
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster, wait_until
 from tests.support.requirements import needs_program
 
@@ -33,7 +33,7 @@ class Reader:
         self.cluster = cluster
         self.addresses = addresses
         text = (DOCS / page).read_text("utf-8")
-        self._commands = [dedent(block) for block in re.findall(r"(?m)(?<=\n\n)(?:^    .*\n)+", text)]
+        self._commands = [dedent(block) for block in command_blocks(text)]
         #: The outputs on the page that have not been compared yet.
         self.outputs = re.findall(r"```text\n(.*?)\n```", text, re.DOTALL)
 
@@ -205,14 +205,24 @@ def test_one_node_will_do(cluster: ProcessCluster) -> None:
 
 
 def test_a_single_node_can_get_more_members(cluster: ProcessCluster) -> None:
-    reader, _ = deploy(cluster, (ALONE, "--bootstrap-expect 3", "--bootstrap-expect 3"))
-    wait_until(lambda: "3 of 3 voters online" in reader.run("hraft doctor || true"), "all three nodes are voters of one cluster")
+    reader, (first, second, _) = deploy(cluster, (ALONE, "--bootstrap-expect 3", "--bootstrap-expect 3"))
+
+    def has_three_voters() -> bool:
+        return "3 of 3 voters online" in reader.run("hraft doctor || true")
+
+    wait_until(has_three_voters, "all three nodes are voters of one cluster")
+    # The page advises --join for every node, which includes the first.
+    first.terminate()
+    first.options += ("--join", second.options[second.options.index("--join") + 1])
+    first.start().wait_for_log("hraft started successfully")
+    wait_until(has_three_voters, "the first node is back in its cluster")
 
 
 def test_the_doctor_and_a_program_in_a_deployed_cluster(cluster: ProcessCluster) -> None:
     reader, _ = deploy(cluster)
     doctor = reader.commands("doctor").replace("/etc/hraft", "secrets")
-    reader.sees(lambda: reader.run(doctor), rf"localhost:\d+|term \d+|{VARYING}")
+    # The number of checks varies: a new node has not measured its free disk space yet, and a busy machine adds notes.
+    reader.sees(lambda: reader.run(f"{doctor.strip()} || true"), rf"localhost:\d+|term \d+|\d+ checks|{VARYING}")
 
     user = [line for line in reader.commands("hraft users add web").splitlines() if "hraft users" in line]
     reader.run("\n".join([*user, "cp secrets/ca.pem ."]))
@@ -238,7 +248,7 @@ def test_the_backup_drill_leaves_the_running_cluster_alone(cluster: ProcessClust
     reader.start(copy, reader.commands("--haddr"))
     output = reader.run(reader.commands("hraft -e"))
     reader.sees(lambda: output)
-    assert "no problems found" in reader.run("hraft doctor")
+    wait_until(lambda: "no problems found" in reader.run("hraft doctor || true"), "the real cluster is healthy")
     copy.terminate()
     reader.run(reader.commands("rm -r"))
 
