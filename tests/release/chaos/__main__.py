@@ -87,12 +87,15 @@ def _network(links: str, seed: int) -> Network:
 
 
 def _stop(number: int, frame: Any) -> NoReturn:
+    # A second Ctrl-C must not interrupt the cleanup, or it would leave nodes, mounts or namespaces behind.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     raise KeyboardInterrupt
 
 
 def main(words: list[str] | None = None) -> int:
     """Run once. All processes and namespaces are removed at the end, and all files if there was no violation."""
     arguments = _arguments(words)
+    signal.signal(signal.SIGINT, _stop)
     signal.signal(signal.SIGTERM, _stop)
     if "clock" in arguments.faults and faketime_library() is None:
         arguments.faults.remove("clock")
@@ -149,7 +152,7 @@ def main(words: list[str] | None = None) -> int:
             run.keep_history()
         raise
     finally:
-        # A second Ctrl-C must not leave nodes, mounts or namespaces behind.
+        # A run that has ended by itself needs the same protection as in `_stop`.
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         if run is not None:
             run.close()

@@ -143,6 +143,7 @@ class Run:
             time.sleep(_LOOK_SECONDS)
 
     def _goes_on(self, seconds: float) -> bool:
+        """Return whether the faults continue, after they have lasted for `seconds`."""
         if seconds < self._seconds:
             return True
         _, extra_seconds = self._extension()

@@ -88,7 +88,7 @@ def test_proxies_where_namespaces_are_not_permitted(tmp_path: Path) -> None:
 
 
 def test_an_interrupted_run_leaves_nothing(tmp_path: Path) -> None:
-    """Ctrl-C stops every node and removes all namespaces and files."""
+    """Ctrl-C stops every node and removes all namespaces and files, even if it is pressed again during the cleanup."""
     command = [
         sys.executable,
         "-u",
@@ -108,12 +108,21 @@ def test_an_interrupted_run_leaves_nothing(tmp_path: Path) -> None:
         next(line for line in run.stdout if "pause: " in line or "partition: " in line)
         assert processes_with(str(tmp_path))
         run.send_signal(signal.SIGINT)
+        next(line for line in run.stdout if "interrupted" in line)
+        run.send_signal(signal.SIGINT)
         run.stdout.read()
         stop.cancel()
     assert 130 == run.returncode
     wait_until(lambda: not processes_with(str(tmp_path)), "no process of it is there any more")
     assert [] == list(Path("/run/netns").glob(f"hraft-chaos-{run.pid}-*"))
     assert [] == list(tmp_path.iterdir())
+
+
+def test_a_missing_folder_is_refused(tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "tests.release.chaos", "--folder", str(tmp_path / "missing")]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=RUN_SECONDS)
+    assert 2 == done.returncode
+    assert "missing is not a directory" in done.stderr
 
 
 def processes_with(word: str) -> list[str]:

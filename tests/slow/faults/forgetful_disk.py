@@ -259,5 +259,5 @@ if __name__ == "__main__":
     try:
         Mount(disk, mountpoint, foreground=True, nothreads=True, fsname="forgetful_disk")
     except RuntimeError as error:
-        # This includes Ctrl-C in the terminal of a test.
+        # libfuse also reports an error when a signal stops it, such as Ctrl-C in the terminal of a test.
         sys.exit(f"the forgetful disk has stopped, with libfuse's status {error}")
