@@ -106,7 +106,9 @@ def test_the_tutorial(cluster: ProcessCluster) -> None:
     starts[0] = starts[0].replace("hraft", reader.localised("hraft --haddr localhost:11000 --raddr localhost:12000"))
     for node, command in zip(nodes, starts, strict=True):
         reader.start(node, command)
-    reader.sees(nodes[0].log, is_excerpt=True)
+    # The page shows a terminal. In the test's log file, a node adds the date, and leaves out the hint about Ctrl-C.
+    reader.outputs[0] = reader.outputs[0].replace(" (press Ctrl-C to stop)", "")
+    reader.sees(nodes[0].log, rf"{VARYING}|\d\d:\d\d:\d\d", is_excerpt=True)
     # A busy machine can cause an election, so the role, the term and the lag may differ.
     role = r"(?:leader|follower) +\d+ +\d+"
     assert reader.outputs[0].count(" leader ") == 1
