@@ -225,6 +225,8 @@ def test_the_doctor_and_a_program_in_a_deployed_cluster(cluster: ProcessCluster)
     doctor = reader.commands("doctor").replace("/etc/hraft", "secrets")
     # The number of checks varies: a new node has not measured its free disk space yet, and a busy machine adds notes.
     reader.sees(lambda: reader.run(f"{doctor.strip()} || true"), rf"localhost:\d+|term \d+|\d+ checks|{VARYING}")
+    # Now that the cluster has formed, the command must also exit with 0.
+    assert "no problems found" in reader.run(doctor)
 
     user = [line for line in reader.commands("hraft users add web").splitlines() if "hraft users" in line]
     reader.run("\n".join([*user, "cp secrets/ca.pem ."]))
@@ -250,7 +252,7 @@ def test_the_backup_drill_leaves_the_running_cluster_alone(cluster: ProcessClust
     reader.start(copy, reader.commands("--haddr"))
     output = reader.run(reader.commands("hraft -e"))
     reader.sees(lambda: output)
-    wait_until(lambda: "no problems found" in reader.run("hraft doctor || true"), "the real cluster is healthy")
+    assert "no problems found" in reader.run("hraft doctor")
     copy.terminate()
     reader.run(reader.commands("rm -r"))
 
