@@ -4,8 +4,7 @@ A starting node uses the file to detect that the end of its log is missing. The 
 if its newest segment file was deleted, or was replaced with an older copy.
 
 The file refers to a batch (one write to the log) only after that batch is durable, and batch numbers only increase. So an
-outdated version of the file is still a correct lower bound. It does no harm if a crash loses the last update of the file, or if
-an earlier release appends to the log without updating the file.
+outdated version of the file is still a correct lower bound. It does no harm if a crash loses the last update of the file.
 
 The file is overwritten in place. At startup, the node syncs the log before it updates the file.
 

@@ -16,7 +16,6 @@ from unittest.mock import patch
 from zlib import crc32
 
 import pytest
-from msgspec.structs import replace
 
 from hraft.errors import DirectoryUnusable, FormatUnknown, LogCorrupted, StorageFailed, StorageFull
 from hraft.operating_system.files import HAS_MODES
@@ -76,17 +75,6 @@ class DirectoryTests(TestCase):
         with self.assertRaisesRegex(DirectoryUnusable, "a copy .*host2:12000.*`hraft members replace n2`") as caught:
             directory.count_start(2000)
         self.assertNotIn("start.json", str(caught.exception))
-
-    def test_only_certain_marks_of_an_earlier_release_count(self) -> None:
-        """An earlier release may have marked a node as a copy after a mere power failure, so that mark is ignored.
-
-        The mark of an old copy still prevents the start, because the copy would vote with its old log.
-        """
-        directory, file = self.opened(), self.path / "start.json"
-        file.write_text('{"start":7,"copied":"another process is running as node \'n2\', and serves HTTP at h:1"}\n')
-        self.assertEqual((8, '{"start":8}\n'), (directory.count_start(2000), file.read_text()))
-        file.write_text('{"start":7,"copied":"this process has an old copy of the data of node \'n2\', which was started..."}\n')
-        self.assertRaises(DirectoryUnusable, directory.count_start, 2000)
 
     def test_a_directory_that_another_process_has_taken_over(self) -> None:
         """On shared storage, the lock of a node that was cut off expires. When it returns, it is the one that is out of date."""
@@ -175,17 +163,6 @@ class DirectoryTests(TestCase):
             with self.assertRaisesRegex(LogCorrupted, r"node\.json is damaged"):
                 self.opened()
 
-    def test_an_older_version_leaves_the_directory_alone(self) -> None:
-        """It knows only format 1, and could not read the log from feature level 1 on."""
-        directory = self.opened()
-        directory.remember(WHO)
-        for level, expected in ((0, 1), (1, 2), (2, 2)):
-            directory.remember_feature_level(level)
-            self.assertIn(b'{"format":%d,' % expected, (self.path / "node.json").read_bytes())
-        directory.remember(WHO)
-        directory.close()
-        self.assertEqual(replace(WHO, format=2), self.opened().identity)
-
 
 class IdentityTests(TestCase):
     def file(self) -> bytes:
@@ -195,7 +172,7 @@ class IdentityTests(TestCase):
 
     def test_the_identity_has_the_documented_bytes(self) -> None:
         """The bytes of docs/internals/disk-format.md, so that no change of the code changes the format unnoticed."""
-        self.assertEqual(b'{"format":1,"cluster_id":"cluster-a","node_id":"node\\"0","crc":"f7133038"}\n', self.file())
+        self.assertEqual(b'{"format":2,"cluster_id":"cluster-a","node_id":"node\\"0","crc":"77499c8d"}\n', self.file())
 
     @pytest.mark.scenario("D8", "D21")
     def test_no_damage_creates_another_identity(self) -> None:

@@ -1,8 +1,6 @@
 """The records of a data directory about a restore, a shutdown for another cluster, and an unfinished join."""
 
-import os
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
@@ -21,43 +19,19 @@ def directory(tmp_path):
         yield made
 
 
-@pytest.mark.parametrize(("cluster_id", "expected"), [("c1", RestoreRecord("c1", 7, "c0", 9)), ("other", None)])
+@pytest.mark.parametrize(("cluster_id", "expected"), [("c1", RestoreRecord("c1", 7, 9, "c0")), ("other", None)])
 def test_a_restore_only_counts_for_its_own_cluster(directory, cluster_id, expected):
     assert directory.restore_record is None
-    write_restored(LocalFileSystem(), directory.path, RestoreRecord(cluster_id, 7, "c0", 9))
+    write_restored(LocalFileSystem(), directory.path, RestoreRecord(cluster_id, 7, 9, "c0"))
     assert expected == directory.restore_record
-
-
-@pytest.mark.parametrize(
-    ("fields", "written_at_seconds", "expected"),
-    [
-        pytest.param('"last_index":179800000012345', 1_798_000_002, 1_798_000_000, id="index is a time"),
-        pytest.param('"last_index":179800000012345', 1_797_990_000, None, id="clock was behind the old cluster"),
-        pytest.param('"last_index":1000004711', 1_798_000_000, None, id="clock was not set"),
-        pytest.param('"last_index":4711', 1_798_000_000, None, id="application"),
-        pytest.param('"last_index":179800000012345,"restored_at_seconds":null', 1_798_000_002, None, id="recorded as unknown"),
-    ],
-)
-def test_a_record_without_a_time_gets_it_from_its_index(directory, fields, written_at_seconds, expected):
-    path = Path(directory.path, "restored.json")
-    path.write_text(f'{{"cluster_id":"c1",{fields}}}\n')
-    os.utime(path, (written_at_seconds, written_at_seconds))
-    assert expected == directory.restore_record.restored_at_seconds
 
 
 def test_a_shutdown_for_another_cluster_is_final(directory):
     directory.remember_superseded("cluster c2 at n2:11000")
-    directory.forget_provisional_superseded()
+    directory.close()
+    directory.open(has_join=False)
     with pytest.raises(DirectoryUnusable, match="because of cluster c2 at n2:11000"):
         directory.count_start(1)
-
-
-@pytest.mark.parametrize(("content", "is_final"), [(b'{"by":"the cluster at n2:11000"}\n', False), (b'{"by', True)])
-def test_only_a_valid_record_of_hraft_0_6_can_be_forgotten(directory, tmp_path, content, is_final):
-    (tmp_path / "superseded.json").write_bytes(content)
-    assert directory.mark() is not None
-    directory.forget_provisional_superseded()
-    assert is_final == (directory.mark() is not None)
 
 
 @pytest.mark.parametrize("state", ["empty", "entries", "entries since the last note", "no note", "removed", "contradicted"])
