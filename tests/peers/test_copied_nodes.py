@@ -23,9 +23,9 @@ class CopiedNodeTests(PeersTestCase):
         self.member.transport.set_peers({"n2": "n2:1"})
         self.original = self.start("original", 7, "n2:1")
 
-    def start(self, process: str | None, start: int | None, address: str, is_held: bool = False, is_active: bool = True) -> Node:
+    def start(self, process: str, start: int | None, address: str, is_held: bool = False, is_active: bool = True) -> Node:
         """Start a process with the data of n2. An active one acknowledges an entry, if it is connected."""
-        node = Node(self.network, PeerIdentity("c1", "n2", f"{process or address}:80", process=process, start=start))
+        node = Node(self.network, PeerIdentity("c1", "n2", f"{process}:80", process=process, start=start))
         self.network.nodes.append(node)
         self.network.listening[address] = node.transport.factory
         if is_held:
@@ -86,7 +86,7 @@ class CopiedNodeTests(PeersTestCase):
 
     def test_a_copy_with_an_earlier_release_is_refused_for_good(self) -> None:
         """It does not end, and would take the place of the original while that restarts."""
-        copy = self.start(None, None, COPY)
+        copy = self.start("copy", None, COPY)
         self.network.advance(PEER_IDLE_TIMEOUT_SECONDS + 2)
         self.stop(self.original)
         self.network.advance(5)
@@ -192,10 +192,9 @@ class CopiedNodeTests(PeersTestCase):
         self.assertIn("old copy", self.start("second", 8, COPY).copied[0])
 
     def test_a_node_that_has_moved_is_accepted(self) -> None:
-        """As the process of an earlier release, too."""
         self.stop(self.original)
         del self.network.listening["n2:1"]
-        for process, start in (("moved", 8), (None, None), ("upgraded", 9)):
+        for process, start in (("moved", 8), ("in memory", None), ("moved again", 9)):
             moved = self.start(process, start, COPY)
             self.assert_peer(moved)
             self.assertEqual([], moved.copied)
@@ -204,7 +203,7 @@ class CopiedNodeTests(PeersTestCase):
     def test_the_process_at_the_address_of_the_node_is_preferred(self) -> None:
         """A copy may connect first after the restart of a member."""
         self.stop(self.original)
-        copy = self.start(None, None, COPY)
+        copy = self.start("copy", None, COPY)
         self.assert_peer(copy)
         again = self.start("again", 8, "n2:1")
         self.network.advance(1)
@@ -213,7 +212,6 @@ class CopiedNodeTests(PeersTestCase):
         self.assertEqual([], again.copied)
 
     def test_a_copy_finds_the_original_before_it_connects_to_a_member(self) -> None:
-        """Members of earlier releases would accept it."""
         dialled_count = self.network.dialled.count("n1:1")
         copy = self.start("copy", 8, COPY, is_held=True)
         copy.transport.begin("n2:1")
