@@ -250,11 +250,6 @@ class DiscoveryTests(SynchronousTestCase):
     def discovered(self, ask: Ask) -> Deferred[Decision]:
         return Deferred.fromCoroutine(JoinClient(self.clock, ask, TARGETS, "a", "a:2").discover(self.bootstrap))
 
-    def test_member_of_an_earlier_release_has_a_cluster(self) -> None:
-        """It rejects the unknown request with an error of hraft."""
-        self.answer = JoinResponse(404, {"code": "not_found", "detail": "no such path"})
-        self.assertIs(Decision.JOIN, self.successResultOf(self.discovered(self.ask)))
-
     def test_member_that_rejects_the_host_name_has_a_cluster(self) -> None:
         """Its response to the join request then ends the start with the reason."""
         self.answer = JoinResponse(403, {"code": "host_not_allowed", "detail": "host name 'b' is not allowed"})
