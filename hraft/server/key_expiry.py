@@ -1,6 +1,6 @@
 """Expires keys that have a time to live (TTL).
 
-From feature level 2 on, the store keeps the deadlines of these keys. It reads no clock, but has its own time, which the leader
+The store keeps the deadlines of these keys. It reads no clock, but has its own time, which the leader
 advances by writing `AdvanceTime` entries to the log.
 
 The store's time must never pass faster than real time, or a key would expire early. The time in an entry was read from the
@@ -94,13 +94,13 @@ class KeyExpiry:
 
     def _due_at(self) -> float | None:
         """Return when to propose the next `AdvanceTime` entry, by this node's clock, or None if no key has a deadline."""
-        store = self._store()
-        deadlines, next_ms = store.deadlines, store.deadlines.next_ms
+        deadlines = self._store().deadlines
+        next_ms = deadlines.next_ms
         soonest = self._proposed_at + SHORTEST_INTERVAL_SECONDS
         # Some keys are overdue, because the last entry could not expire all of them. Propose the next entry immediately.
         if next_ms is not None and next_ms < deadlines.time.time_ms:
             return -inf
-        if deadlines.has_unstarted and store.keeps_deadlines:
+        if deadlines.has_unstarted:
             return soonest
         if next_ms is None:
             return None
@@ -128,7 +128,7 @@ class KeyExpiry:
         command = AdvanceTime(int((self._proposed_at - self._origin_seconds) * 1000))
         # Use `propose`, because `submit` could forward the command to a new leader. A time that this leader measured must not
         # enter the log in another leader's term.
-        self._node.propose(encode_command(command, self._node.feature_level)).addBoth(self._proposed, self._term)
+        self._node.propose(encode_command(command)).addBoth(self._proposed, self._term)
 
     def _proposed(self, outcome: Applied | Failure, term: int | None) -> None:
         if term != self._term:

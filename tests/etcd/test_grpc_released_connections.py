@@ -68,7 +68,7 @@ def served(request: pytest.FixtureRequest) -> Iterator[SiteHarness]:
     leases: Any = FakeLeaseClock(node)
     service = EtcdService(node, leases, None)
     for index in (HOLDER, WAITER):
-        node.put_line(index, encode_command(GrantLease(60), node.feature_level))
+        node.put_line(index, encode_command(GrantLease(60)))
     node.put(Transaction((), (Put(b"held/1", b"", HOLDER),)))
     assert node.state_machine.lease(WAITER) is not None
     yield SiteHarness(node=node, clock=leases.clock, http2=lambda api, hub: GrpcServer(api, service, hub))

@@ -14,6 +14,6 @@ def test_a_search_stops_when_the_journal_has_supplied_its_page(monkeypatch, name
     store = KeyValueStore()
     puts = [Set(b"%s/%d" % (folder, number), b"x") for folder in (b"b", b"a") for number in range(200)]
     for index, command in enumerate([EnableHistory("a/", 20, 2**20), *puts], 1):
-        store.apply(index, encode_command(command, 3))
+        store.apply(index, encode_command(command))
     steps = list(ChangeSearch(store._keyspace, name, is_prefix).find(0, store.revision + 1, None, 2))
     assert len(steps) <= 3

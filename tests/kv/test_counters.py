@@ -8,8 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hraft.errors import BadCommand, UpgradeNeeded
-from hraft.feature_level import FEATURE_LEVEL
+from hraft.errors import BadCommand
 from hraft.kv import keyspace
 from hraft.kv.commands import Increment, Put, Set, Transaction, encode_command
 from hraft.kv.counters import number_in
@@ -21,7 +20,7 @@ def increment(value, amount=1):
     store = KeyValueStore()
     store.apply(1, encode_command(Set(b"n", value)))
     transaction = Transaction(then=(Put(b"other", b""), Increment(b"n", amount)))
-    return store, store.apply(2, encode_command(transaction, FEATURE_LEVEL))
+    return store, store.apply(2, encode_command(transaction))
 
 
 @pytest.mark.parametrize(
@@ -52,7 +51,7 @@ def test_numbers_follow_the_grammar_of_feature_level_2(value):
 def test_a_sum_with_too_many_digits_is_stored_and_then_refused():
     """The manual says so, and logs of feature level 2 depend on it."""
     store, _ = increment(b"9" * 1000)
-    result = store.apply(3, encode_command(Transaction(then=(Increment(b"n", -1),)), FEATURE_LEVEL))
+    result = store.apply(3, encode_command(Transaction(then=(Increment(b"n", -1),))))
     assert "not_a_number" == result.code
 
 
@@ -77,10 +76,4 @@ def test_the_limit_of_digits_of_a_process_does_not_matter():
 def test_an_amount_that_is_too_large():
     """It never reaches the log."""
     with pytest.raises(BadCommand, match="1,000 digits"):
-        KeyValueStore().check(encode_command(Transaction(then=(Increment(b"n", 10**1000),)), FEATURE_LEVEL))
-
-
-def test_an_increment_before_the_upgrade():
-    """Members that run hraft 0.2 could not apply it."""
-    with pytest.raises(UpgradeNeeded):
-        encode_command(Transaction(otherwise=(Transaction(then=(Increment(b"n"),)),)), 1)
+        KeyValueStore().check(encode_command(Transaction(then=(Increment(b"n", 10**1000),))))

@@ -32,7 +32,7 @@ KEPT_COUNT = 3
 
 
 def apply(store, command, user="ann", index=1):
-    line = encode_command(command, 3)
+    line = encode_command(command)
     return store.apply(index, line if user is None else stamped(command, line, user, index))
 
 

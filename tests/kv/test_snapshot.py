@@ -8,7 +8,7 @@ from unittest import TestCase
 import pytest
 
 from hraft.errors import LogCorrupted
-from hraft.kv.commands import Delete, RemoveUser, Set, SetMany, encode_command
+from hraft.kv.commands import Delete, Set, SetMany, encode_command
 from hraft.kv.store import KeyValueStore
 
 HEADER = b'{"store":1,"revision":3,"keys":2}'
@@ -34,6 +34,8 @@ USERS = [
     b'{"user":"web","role":"write","tokens":["sha256$%b"],"keys":[{"access":"write","prefix":"web/"}],"index":8}' % (b"a" * 64),
 ]
 WITH_USERS = [HEADER_2.replace(b'"store":2', b'"store":3'), *WHOLE[1:], *USERS]
+HEADER_4 = b'{"store":4,"revision":7,"keys":2,"leases":1,"sessions":2,"events":3,"oldest_revision":4,"time_ms":0}'
+NO_USERS = b'{"users":0}'
 
 
 def without(line: bytes) -> list[bytes]:
@@ -110,21 +112,20 @@ class SnapshotTests(TestCase):
 
     def test_the_lines_of_a_snapshot(self) -> None:
         """They lie on disk and are documented: the spelling may not drift."""
-        self.assertEqual(WHOLE, list(KeyValueStore().restored(WHOLE).snapshot()))
+        lines = [HEADER_4, *WHOLE[1:], *USERS]
+        self.assertEqual(lines, list(KeyValueStore().restored(lines).snapshot()))
 
-    def test_only_snapshots_with_users_have_the_later_format(self) -> None:
-        """Only a snapshot with users has the later format, so that hraft 0.1 can read the others."""
-        store = KeyValueStore().restored(WITH_USERS)
-        self.assertEqual((WITH_USERS, ["ada", "web"]), (list(store.snapshot()), list(store.users)))
-        for name in ("ada", "web"):
-            store.apply(99, encode_command(RemoveUser(name), 1))
-        self.assertEqual(WHOLE, list(store.snapshot()))
+    def test_format_2_is_read(self) -> None:
+        self.assertEqual([HEADER_4, *WHOLE[1:], NO_USERS], list(KeyValueStore().restored(WHOLE).snapshot()))
+
+    def test_format_3_is_read(self) -> None:
+        self.assertEqual([HEADER_4, *WHOLE[1:], *USERS], list(KeyValueStore().restored(WITH_USERS).snapshot()))
 
     def test_the_former_format_is_read(self) -> None:
         """A node goes on from what an older version wrote; of changes before that it can tell nothing."""
         store = KeyValueStore().restored([HEADER, A, B])
-        header = b'{"store":2,"revision":3,"keys":2,"leases":0,"sessions":0,"events":0,"oldest_revision":3}'
-        self.assertEqual([header, A, B], list(store.snapshot()))
+        header = b'{"store":4,"revision":3,"keys":2,"leases":0,"sessions":0,"events":0,"oldest_revision":3,"time_ms":0}'
+        self.assertEqual([header, A, B, NO_USERS], list(store.snapshot()))
 
     def test_a_snapshot_is_the_state_at_its_moment(self) -> None:
         """The lines are encoded in another thread while commands go on being applied."""

@@ -7,7 +7,6 @@ from unittest import TestCase
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.commands import RemoveUser, SetUser, Simple, encode_command
 from hraft.kv.ranges import TO_THE_LAST, is_within, prefix_end
 from hraft.kv.results import NotDone
@@ -79,7 +78,7 @@ class StoreTests(TestCase):
 
     def apply(self, index: int, command: Simple) -> str:
         """Return the result: "written", or the code of the refusal."""
-        result = self.store.apply(index, encode_command(command, FEATURE_LEVEL))
+        result = self.store.apply(index, encode_command(command))
         return result.code if isinstance(result, NotDone) else type(result).__name__.lower()
 
     def test_user_lifecycle(self) -> None:

@@ -97,7 +97,7 @@ class LoopTests(SynchronousTestCase):
         part: Any = Recorder(self.story)
         environment = environment_for(clock=self.clock, transport=part, halt=self.halted.append, choose=min)
         events = EventLog("node0")
-        runtime: Any = NodeRuntime(environment, Recovered(), part, bytes, events, Observers(events), part, print, print, print)
+        runtime: Any = NodeRuntime(environment, Recovered(), part, bytes, events, Observers(events), part, print, print)
         runtime.node = self.node
         runtime.staleness = runtime.applier = runtime.log_writer = part
         runtime.reads = Reads(part)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from functools import partial
 
-from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -46,9 +45,7 @@ class BackupTests(SynchronousTestCase):
             layout = read_layout(read_of(data), len(data), "it")
             store = KeyValueStore().restored(read_lines(read_of(data), layout, "it"))
             self.assertEqual((status.applied_index, expected), (layout.snapshot.index, store.state_hash()))
-            # The first release rejects a configuration with a feature level, but can read everything else.
-            configuration = replace(status.configuration, feature_level=0)
-            self.assertEqual(("c1", configuration), (layout.cluster_id, layout.snapshot.configuration))
+            self.assertEqual(("c1", status.configuration), (layout.cluster_id, layout.snapshot.configuration))
             cluster.settle()
 
     def test_a_stopping_node_refuses_backups(self) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from hraft.feature_level import FEATURE_LEVEL
+from hraft.feature_level import SUPPORTED_LEVEL
 from hraft.kv.commands import Delete, Set, encode_command
 from hraft.kv.results import decode_result, encode_result
 from hraft.kv.store import KeyValueStore
@@ -81,8 +81,8 @@ class Member:
             storage if storage is not None else Storage(MemoryFileSystem(), "node", CLUSTER_ID, segment_bytes=1, padding_bytes=0)
         )
         self.options = options
-        #: What it reports to the others; None if it runs the first release.
-        self.feature_level: int | None = options.pop("feature_level", FEATURE_LEVEL)
+        #: The highest feature level that it reports to the others.
+        self.feature_level = SUPPORTED_LEVEL
         self.halted: list[str] = []
         self.service: NodeService
         self.transport: SimulatedTransport
@@ -112,7 +112,6 @@ class Member:
             "choose": self.cluster.random.randint,
             "halt": self.halted.append,
             "timing": TIMING,
-            "feature_level": min(self.feature_level or 0, FEATURE_LEVEL),
             "encode_result": encode_result,
             "decode_result": decode_result,
             **self.options,

@@ -9,7 +9,6 @@ from contextlib import AsyncExitStack
 from statistics import median
 
 from hraft.client.errors import ClientError
-from hraft.feature_level import FEATURE_LEVEL
 from hraft.limits import StoreLimits
 from hraft.node.interface import SnapshotPolicy, Timing
 from hraft.simulation.hosting.client_driver import SimulatedClient, SimulatedDriver
@@ -118,7 +117,6 @@ class Fleet:
             snapshot_policy=SnapshotPolicy(),
             core_settings={},
             disk_seconds=(0.0005, 0.005),
-            release_level=FEATURE_LEVEL,
             check_interval_seconds=None,
         )
         self.world = World(shape)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any
 
 from hraft.errors import ChangeRefused
 from hraft.feature_level import JOURNAL_LEVEL
@@ -280,28 +280,18 @@ class _Checked:
     new_configuration_index: int = 0
 
 
-#: Byte strings that identify commands that need feature level 1. A node at level 0 must never apply such a command.
-_LEVEL_1_MARKERS: Final = (b'"only_live":true', b'"user_set"', b'"user_remove"')
-
-
 def has_journal_data(command: bytes) -> bool:
     """Return whether a store command needs `JOURNAL_LEVEL`. This avoids the store's own check, which is under test."""
     return any(marker in command for marker in (b'"by":', b'"history_enable"', b'"history_erase"'))
 
 
 def _check_feature_level(node: SimulatedNode, before: list[Entry], entry: Entry) -> None:
-    """Check that the node's release, and the entries `before` in its log, allow the feature level of `entry`."""
-    if entry.configuration is not None:
-        level = entry.configuration.feature_level
-    elif has_journal_data(entry.command) and type(node.state_machine) is KeyValueStore:
-        level = JOURNAL_LEVEL
-        configurations = (each.configuration for each in (node.state.snapshot, *before) if each is not None)
-        if not any(each is not None and each.feature_level >= level for each in configurations):
-            raise Violation("a command follows the entry of its feature level", f"{node.node_id} has {entry}")
-    else:
+    """Check that the entries `before` in the node's log allow the feature level of `entry`."""
+    if entry.configuration is not None or not has_journal_data(entry.command) or type(node.state_machine) is not KeyValueStore:
         return
-    if level > node.feature_level:
-        raise Violation("a node gets only entries that it supports", f"{node.node_id} gets {entry}")
+    configurations = (each.configuration for each in (node.state.snapshot, *before) if each is not None)
+    if not any(each is not None and each.feature_level >= JOURNAL_LEVEL for each in configurations):
+        raise Violation("a command follows the entry of its feature level", f"{node.node_id} has {entry}")
 
 
 class SafetyChecks(Observer):
@@ -320,8 +310,6 @@ class SafetyChecks(Observer):
     # --- nodes -----------------------------------------------------------------------------------
 
     def applied(self, node: SimulatedNode, index: int, command: bytes, result: Any) -> None:
-        if node.feature_level == 0 and any(each in command for each in _LEVEL_1_MARKERS):
-            raise Violation("a node gets only commands that it supports", f"{node.node_id} gets {command!r}")
         self.committed_log.applied(node.node_id, index, command, result)
 
     def halted(self, node: SimulatedNode, reason: str) -> None:

@@ -40,7 +40,7 @@ def check_invariants(store: KeyValueStore, level: int) -> None:
     if expected != (store.deadlines.has_unstarted, store.deadlines.next_ms):
         raise Violation("the store knows its next deadline", f"{store.deadlines.next_ms}, of {sorted(deadlines_ms)}")
     # `keys_by_lease` now holds only keys whose lease has ended, and all of them must be queued for deletion. Feature level 1 is
-    # exempt: like hraft 0.2, it can leave such keys behind until the level is raised.
+    # exempt, because a log of that level can leave such keys behind until the level is raised.
     if level != 1 and sum(map(len, keys_by_lease.values())) != store.ended_keys_count:
         detail = f"{store.ended_keys_count} keys wait for their deletion, but these have no lease: {dict(keys_by_lease)}"
         raise Violation("the lease of each key exists", detail)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 
 from hraft.errors import BadCommand, NotLeader, OutcomeUnknown, ProposalDropped
-from hraft.feature_level import JOURNAL_LEVEL
 from hraft.kv.commands import EnableHistory, EraseHistory, encode_command
 from hraft.simulation.clients.faults import Faults
 from hraft.simulation.clients.history import DATA
@@ -42,7 +41,7 @@ async def switch_journal(world: ClientWorld, faults: Faults) -> None:
 def _submit(world: ClientWorld, node: SimulatedNode, command: EnableHistory | EraseHistory) -> None:
     world.tell(f"the admin sends {command} to {node.node_id}")
     point = "a journal was enabled" if isinstance(command, EnableHistory) else "a journal was erased"
-    response = node.service.submit(encode_command(command, JOURNAL_LEVEL))
+    response = node.service.submit(encode_command(command))
     response.addCallback(lambda _: world.marks.update([point]))
     response.addErrback(lambda failure: failure.trap(BadCommand, NotLeader, OutcomeUnknown, ProposalDropped))
     response.addErrback(world.report_failure)

@@ -75,13 +75,11 @@ class World(Platform):
         """
         first = self.add_node()
         before_start(first)
-        first.feature_level = self.shape.release_level
         first.start(bootstrap=True)
         self.run_until(lambda: self.leader() is not None, FORM_SECONDS, "the first node leads")
         for _ in range(self.shape.nodes_count - 1):
             node = self.add_node()
             before_start(node)
-            node.feature_level = self.shape.release_level
             node.start()
             self.join(node)
             self.run_until(partial(self._is_voter, node), FORM_SECONDS, f"{node.node_id} has joined")

@@ -206,10 +206,7 @@ class LeaseChecks:
         Call this long after the last renewal.
         """
         leases = store.leases_after(0)
-        # If the run began at feature level 0, ignore keys without a lease. At that level, a key that is overwritten just after
-        # its lease has expired can stay in the store without a lease.
-        is_old = self._world.shape.release_level == 0
-        keys = [key for key, record in store.range(_KEYS_PREFIX, b"leased0") if record.lease or not is_old]
+        keys = [key for key, _ in store.range(_KEYS_PREFIX, b"leased0")]
         if leases or keys:
             raise Violation("a lease without renewals ends", f"leases {leases} and keys {keys} are left")
 
@@ -283,7 +280,7 @@ class LeaseHolder:
             else:
                 self._schedule(self._ttl_seconds / 3, self._renew)
 
-        self._submit(node, encode_command(Transaction((), puts), node.service.feature_level), done)
+        self._submit(node, encode_command(Transaction((), puts)), done)
 
     def _key(self, number: int) -> bytes:
         assert self._lease is not None
@@ -297,7 +294,7 @@ class LeaseHolder:
                 self._world.marks.hit("a key of an ended lease was set")
             self.start()
 
-        self._submit(node, encode_command(Transaction((), (put,)), node.service.feature_level), done)
+        self._submit(node, encode_command(Transaction((), (put,))), done)
 
     def _renew(self, node: SimulatedNode) -> None:
         assert self._lease is not None

@@ -105,9 +105,10 @@ class RandomCommands:
     def encode(self, command: Command) -> bytes:
         """Encode a command for a random feature level up to `self.level`.
 
-        Lower levels are included because an application may still use the encoding of an earlier release.
+        Lower levels are included because a stored log can have the encoding of level 0 after the level was raised.
         """
-        return encode_command(command, self._random.randint(level_of(command), self.level))
+        level = self._random.randint(level_of(command), self.level)
+        return encode_command(command, at_level_0=level == 0)
 
     def command(self) -> Command:
         """Return a random command of any kind.

@@ -32,7 +32,6 @@ from hraft.kv.commands import (
     Simple,
     Transaction,
     encode_command,
-    level_of,
     stamped,
 )
 from hraft.kv.records import Record
@@ -156,7 +155,7 @@ class Client:
         self._journal_start = workload.journal_start
         self._random: Random = world.stream(f"client/{name}")
         self._keys = [b"k%d" % number for number in range(world.shape.keys_count)]
-        self._commands = RandomCommands(self._random, (*self._keys, *_OTHER_KEYS), level=0, sets_time=False)
+        self._commands = RandomCommands(self._random, (*self._keys, *_OTHER_KEYS), sets_time=False)
         #: The id of the node that this client prefers for its next request, usually the node that served its last request.
         self._preferred: str | None = None
         self._commands_count = 0
@@ -218,10 +217,7 @@ class Client:
 
     def _encode(self, command: Command, node: SimulatedNode) -> bytes:
         """Encode a command, and add a stamp if the HTTP API of `node` would add one."""
-        if level_of(command) > self._commands.level:  # The command enables the first journal.
-            line = encode_command(command, JOURNAL_LEVEL)
-        else:
-            line = self._commands.encode(command)
+        line = encode_command(command)
         if node.service.feature_level < JOURNAL_LEVEL:
             return line
         return stamped(command, line, self.name, int(node.running.process.seconds()))
@@ -320,11 +316,10 @@ class Client:
     def _write_failed(self, failure: Failure, attempt: int, is_early: bool) -> None:
         """Handle an error. `is_early` means that the command needs `JOURNAL_LEVEL`, and was sent to a node below that level."""
         error = failure.value
-        # If the nodes began at feature level 1, they may reject a command with `UpgradeNeeded`. Test for its base class
-        # `BadCommand`, because a follower that forwards the command receives only the base class.
-        if isinstance(error, BadCommand) and (is_early or self._world.shape.release_level == 1):
-            if is_early:
-                self._world.marks.hit("a command was refused below the level of journals")
+        # Test for `BadCommand` instead of `UpgradeNeeded`, because a follower that forwards the command receives only the base
+        # class.
+        if isinstance(error, BadCommand) and is_early:
+            self._world.marks.hit("a command was refused below the level of journals")
             if attempt == self._attempt:
                 self._finish()
             return

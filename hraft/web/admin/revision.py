@@ -44,7 +44,7 @@ class RevisionApi:
     app = Klein()
 
     @app.route("/v1/revision", methods=["POST"])
-    @Endpoint(ADMIN, "Raise the revision", _RAISE, None, {200: RevisionDocument}, ("upgrade_needed",))
+    @Endpoint(ADMIN, "Raise the revision", _RAISE, None, {200: RevisionDocument})
     def post(self, request: Request) -> Plan[Response]:
         """Raise the store's revision to `at_least`, unless it is already that high. The request is idempotent."""
         revision = AT_LEAST.of(_RAISE.of(request))

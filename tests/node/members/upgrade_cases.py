@@ -1,23 +1,24 @@
-"""Simulated clusters of an earlier release, and their upgrade."""
+"""Simulated clusters whose log was written at an earlier feature level."""
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-from hraft.feature_level import FEATURE_LEVEL
-from tests.support.node_clusters import Cluster, Member
-
-
-def old_cluster(**options: Any) -> Cluster:
-    """Three members that were started with the first release: their log has no feature level."""
-    return Cluster(feature_level=None, **options).bootstrap(3)
+from tests.support.node_clusters import Cluster
+from tests.support.upgrades import writing_at_level
 
 
-def upgrade(member: Member) -> None:
-    """Restart a member with the present version."""
-    member.crash()
-    member.feature_level = FEATURE_LEVEL
-    member.start()
+@contextmanager
+def stored_cluster(level: int) -> Iterator[Cluster]:
+    """Yield three members that write at `level`. They are all stopped after the block, and start as the present version."""
+    with writing_at_level(level):
+        cluster = Cluster().bootstrap(3)
+        yield cluster
+        cluster.settle()
+        assert {level} == levels(cluster)
+        for member in cluster.running():
+            member.crash()
 
 
 def levels(cluster: Cluster) -> set[int]:

@@ -11,7 +11,6 @@ from random import Random
 from typing import Any
 
 from hraft.errors import BadCommand, BadMessage, FormatUnknown, HraftError, LogCorrupted
-from hraft.feature_level import SUPPORTED_LEVEL
 from hraft.kv.commands import Command, decode_command, encode_command
 from hraft.kv.results import Result, decode_result, encode_result, result_of
 from hraft.kv.store import KeyValueStore
@@ -100,7 +99,7 @@ def _entries_samples() -> list[bytes]:
 
 
 def _encode_command(command: Command) -> bytes:
-    return encode_command(command, SUPPORTED_LEVEL)
+    return encode_command(command)
 
 
 def _command(data: bytes) -> None:

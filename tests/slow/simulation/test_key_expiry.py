@@ -3,7 +3,6 @@
 import pytest
 
 from hraft.errors import LeaseNotFound, OutcomeUnknown
-from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.commands import Delete, Put, Transaction, encode_command
 from hraft.kv.results import decode_result, encode_result
 from hraft.limits import StoreLimits
@@ -34,7 +33,7 @@ def cluster():
 def put(cluster, ttl_seconds, *keys):
     """Put keys in one transaction, and return the lease of the first."""
     puts = tuple(Put(key, b"", ttl_seconds=ttl_seconds) for key in keys or (b"k",))
-    return cluster.propose(encode_command(Transaction(then=puts), FEATURE_LEVEL)).results[0].record.lease
+    return cluster.propose(encode_command(Transaction(then=puts))).results[0].record.lease
 
 
 def lifetime_seconds(cluster, ttl_seconds, disturb=lambda: None, interval_seconds=1000.0):
@@ -127,8 +126,7 @@ def test_many_keys_expire_together(cluster):
     """One entry follows the other without a pause, each with as many as a turn can apply."""
     cluster.pause(cluster.followers()[0])
     waiting = [
-        cluster.submit(encode_command(Transaction(then=(Put(b"%d" % number, b"", ttl_seconds=3),)), FEATURE_LEVEL))
-        for number in range(200)
+        cluster.submit(encode_command(Transaction(then=(Put(b"%d" % number, b"", ttl_seconds=3),)))) for number in range(200)
     ]
     cluster.until(lambda: all(each.is_done for each in waiting), "all are written")
     cluster.advance(3.0 + 20 * SOON_SECONDS)

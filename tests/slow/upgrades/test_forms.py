@@ -34,10 +34,6 @@ def test_each_generated_command_has_a_form():
     assert all(form_of(each.command) for each in generated())
 
 
-def test_commands_are_generated_that_feature_level_1_gets_wrong():
-    assert any(1 in each.other_levels for each in generated())
-
-
 @pytest.fixture(scope="module")
 def routes():
     node = FakeNode()

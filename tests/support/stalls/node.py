@@ -120,7 +120,7 @@ class Node:
 
     def apply(self, commands: Iterable[Command]) -> list[Any]:
         """Return the results of commands, which go into the log without a door."""
-        lines, results = [encode_command(command, self.service.feature_level) for command in commands], []
+        lines, results = [encode_command(command) for command in commands], []
         step = min(1000, _PROPOSED_BYTES // max(map(len, lines)))
         for start in range(0, len(lines), step):
             leader = self.cluster.the_leader().service

@@ -322,8 +322,6 @@ class WriteTests(WireTestCase):
         self.assertEqual([], self.answered(200, "GET", "/v1/leases")["leases"])
         for query in ("ttl=0", "ttl=x", f"ttl={limits.LEASE_TTL_SECONDS + 1}", "ttl=1&lease=1"):
             self.refused(400, "bad_request", "PUT", f"/v1/kv/a?{query}", b"x")
-        self.served.node.feature_level = 0
-        self.refused(503, "upgrade_needed", "PUT", "/v1/kv/a?ttl=60", b"x")
 
     def test_values_are_limited_by_the_body_size(self) -> None:
         """A value can have any bytes, up to the limit of a body; more is refused before it is read."""

@@ -15,7 +15,7 @@ class HistoryNode(Node):
 
     def apply(self, command, user="ann"):
         """Apply a command, and return the store's revision."""
-        self.store.apply(100 + self.revision, stamped(command, encode_command(command, 3), user, 1799374449))
+        self.store.apply(100 + self.revision, stamped(command, encode_command(command), user, 1799374449))
         return self.revision
 
     def write(self, key, value):

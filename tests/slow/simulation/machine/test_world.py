@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from unittest import TestCase, mock
 
-from hraft.feature_level import FEATURE_LEVEL
 from hraft.simulation.machine.node import Observer
 from hraft.simulation.machine.trace import Violation
 from hraft.simulation.machine.world import World
@@ -13,7 +12,7 @@ from hraft.simulation.machine.world_config import draw_shape
 
 class WorldTests(TestCase):
     def setUp(self) -> None:
-        self.world = World(draw_shape(1, nodes_count=3, kinds=(), release_level=FEATURE_LEVEL))
+        self.world = World(draw_shape(1, nodes_count=3, kinds=()))
         self.observer = mock.create_autospec(Observer, instance=True)
         self.world.observers.append(self.observer)
         self.world.form()
