@@ -71,7 +71,6 @@ class StudentFile:
         """Execute the file for one node. Raises CodeError."""
         process = Process(self)
         raft_class: Any = process.raft_class
-        raft_class._lab_uses_snapshots = self.uses_snapshots
         if self.uses_snapshots:
             if raft_class.snapshot not in (Node.snapshot, _READ_ONLY_SNAPSHOT):
                 raise CodeError("your class has its own `snapshot`, which hides the lab's self.snapshot; rename yours")

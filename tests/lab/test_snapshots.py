@@ -91,8 +91,8 @@ def test_a_method_that_hides_the_snapshot_is_refused(file):
 
 
 def test_a_forgotten_import_is_named(file):
-    file.write_text(lab_students.solution_with("self.votes: set[str] = set()", "self.snapshot.last_index"), "utf-8")
-    assert "import InstallSnapshot from hraft.lab" in hraft("lab", "check", file, code=1)
+    file.write_text(lab_students.SOLUTION + HANDLER.format(COMPACT), "utf-8")
+    assert "import InstallSnapshot from hraft.lab" in hraft("lab", "check", file, "--runs", 1)
 
 
 @pytest.mark.parametrize(

@@ -109,11 +109,10 @@ class Storage:
     def compact(self):
         self.snapshot.append(len(self.log))
 
-class Raft(Raft, Storage):
+class Raft(Storage, Raft):
     def on_start(self):
         super().on_start()
-        if not hasattr(self, "snapshot"):
-            self.snapshot = []
+        self.snapshot = []
         self.on_install_snapshot(InstallSnapshot())
 
     def on_install_snapshot(self, message):
