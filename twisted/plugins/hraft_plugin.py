@@ -3,7 +3,6 @@
 Twisted finds this file because its name differs from that of the package, and because no directory above it has an `__init__.py`.
 """
 
-from contextlib import suppress
 from typing import Any
 
 from twisted.application.service import ServiceMaker
@@ -15,15 +14,14 @@ class _Maker(ServiceMaker):
     @property
     def options(self) -> Any:
         try:
-            with suppress(ImportError):  # With PYTHONPATH, this installed file can start an earlier release.
-                from hraft.operating_system import handle_early_signals
+            from hraft.operating_system import handle_early_signals
 
-                handle_early_signals()
+            handle_early_signals()
 
-                from hraft.extras import why_no_node_can_run
+            from hraft.extras import why_no_node_can_run
 
-                if problem := why_no_node_can_run():
-                    raise SystemExit(problem)
+            if problem := why_no_node_can_run():
+                raise SystemExit(problem)
             return super().options
         except KeyboardInterrupt:
             raise SystemExit(130) from None
