@@ -37,18 +37,13 @@ class ResultCodec:
         self._has_warned = False
         self._checked_bytes = 0
 
-    def response(self, applied: Applied, can_compute: bool | None) -> ForwardedResult:
+    def response(self, applied: Applied) -> ForwardedResult:
         """On the leader, build the response to a command that a follower has forwarded.
 
-        `can_compute` is whether the follower can take the result from its own state machine. If so, a result that the encoding
-        would change is left out. If not, and the result cannot be encoded at all, raise OutcomeUnknown.
+        A result that the encoding would change is left out. The follower then takes it from its own state machine.
         """
         data, is_exact = self._encoded(applied)
-        if can_compute and not is_exact:
-            return ForwardedResult(applied.index, b"")
-        if data is None:
-            raise OutcomeUnknown(f"committed as entry {applied.index}, but JSON cannot encode its result; upgrade this node")
-        return ForwardedResult(applied.index, data)
+        return ForwardedResult(applied.index, data if is_exact else b"")
 
     def decode(self, response: ForwardedResult) -> Any:
         """On a follower, decode the result in the leader's response. Raises OutcomeUnknown if it cannot be decoded."""
@@ -65,12 +60,12 @@ class ResultCodec:
         This lets a developer see the warning when testing with a single node.
         """
         if not self._has_warned and self._checked_bytes < CHECKED_BYTES:
-            self._checked_bytes += len(self._encoded(applied)[0] or b"")
+            self._checked_bytes += len(self._encoded(applied)[0])
         return applied
 
-    def _encoded(self, applied: Applied) -> tuple[bytes | None, bool]:
-        """Return (the encoded result or None if encoding fails, whether decoding restores the result exactly)."""
-        data = None
+    def _encoded(self, applied: Applied) -> tuple[bytes, bool]:
+        """Return (the encoded result, which is empty if encoding fails, whether decoding restores the result exactly)."""
+        data = b""
         try:
             data = self._encode(applied.result)
             is_exact = _is_same(applied.result, self._decode(data))

@@ -97,6 +97,6 @@ async def test_large_and_small_messages_arrive_whole_and_in_order(loopback: Loop
 @pytest_twisted.ensureDeferred
 async def test_calls_and_dial_back(loopback: Loopback) -> None:
     """Both over the sockets that production uses."""
-    result = await loopback.first.call("n2", ForwardProposal(b"1"))
+    result = await loopback.first.call("n2", ForwardProposal(b"1", 1))
     assert ForwardedResult(7, b'"done"') == result
     assert PeerIdentity("c1", "n2", "n2:80") == await loopback.first.dial_back(loopback.second_address)

@@ -69,10 +69,10 @@ class SecuredPeersTests(PeersTestCase):
     def test_questions_and_dial_back(self) -> None:
         """Requests and dial-back work over TLS as they do without it."""
         one, two = self.network.pair()
-        answer = one.transport.call("n2", ForwardProposal(b"1"))
+        answer = one.transport.call("n2", ForwardProposal(b"1", 1))
         self.network.flush()
         [(sender, request, waiting)] = two.requests
-        self.assertEqual(("n1", ForwardProposal(b"1")), (sender, request))
+        self.assertEqual(("n1", ForwardProposal(b"1", 1)), (sender, request))
         waiting.callback(ForwardedResult(7, b'"done"'))
         self.network.advance(0.2)
         self.assertEqual(ForwardedResult(7, b'"done"'), self.successResultOf(answer))

@@ -120,7 +120,7 @@ class SlowLinkTests(PeersTestCase):
         self.one.transport.send(ENTRIES)
         result = ForwardedResult(1, b'"%b"' % (b"x" * PEER_LARGE_BYTES))
         self.one.answer = lambda sender, request: succeed(result)
-        asked = self.two.transport.call("n1", ForwardProposal(b"{}"))
+        asked = self.two.transport.call("n1", ForwardProposal(b"{}", 1))
         self.network.flush()
         self.assertEqual(result, self.successResultOf(asked))
         self.one.transport.send(HEARTBEAT)

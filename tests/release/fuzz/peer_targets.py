@@ -50,7 +50,7 @@ OTHER = PeerIdentity("c1", "n2", "n2:80")
 _HELLO_ARGUMENTS = Hello.makeArguments({"identity": OTHER, "to": "n1", "purpose": "messages"}, None)
 HELLO = serialized({b"_ask": b"1", b"_command": b"Hello", **_HELLO_ARGUMENTS})
 ANSWER = serialized({b"_answer": b"1", **Hello.makeResponse({"identity": OTHER}, None)})
-_REQUESTS = (ForwardProposal(b"{}"), ForwardReadIndex(), ForwardJoin("n9", "n9:1", True))
+_REQUESTS = (ForwardProposal(b"{}", 1), ForwardReadIndex(), ForwardJoin("n9", "n9:1", True))
 _SHORT_BYTES = 4096
 
 

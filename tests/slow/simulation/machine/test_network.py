@@ -152,7 +152,7 @@ class NetworkTests(SynchronousTestCase):
     def test_lost_response_means_an_unknown_outcome(self) -> None:
         """If a response is lost, the request may have been executed."""
         self.b.answer = Deferred()
-        questions = [self.ask(request) for request in (ForwardProposal(b"1"), ForwardReadIndex(), ForwardJoin("c", "c:1"))]
+        questions = [self.ask(request) for request in (ForwardProposal(b"1", 1), ForwardReadIndex(), ForwardJoin("c", "c:1"))]
         self.clock.advance(0.001)
         self.network.cut("b", "a")
         self.b.answer.callback("too late")
@@ -164,7 +164,7 @@ class NetworkTests(SynchronousTestCase):
     def test_requests_fail_when_the_transport_stops(self) -> None:
         """Requests fail when the transport stops, except for cancelled ones."""
         self.b.answer = Deferred()
-        question, given_up = self.ask(ForwardProposal(b"1")), self.ask(ForwardProposal(b"2"))
+        question, given_up = self.ask(ForwardProposal(b"1", 1)), self.ask(ForwardProposal(b"2", 1))
         given_up.addErrback(lambda _: None)
         given_up.cancel()
         self.successResultOf(self.a.transport.stop())
