@@ -26,12 +26,12 @@ def transfer(round_trip_seconds, *megabits, accepted_bytes=SNAPSHOT_LARGE_CHUNK_
     return clock.seconds(), sizes
 
 
-def test_a_distant_follower_gets_larger_chunks_unless_it_runs_an_earlier_release():
+def test_a_distant_follower_gets_larger_chunks_up_to_the_size_that_it_accepts():
     seconds, sizes = transfer(0.1, 1000)
-    old_seconds, old_sizes = transfer(0.1, 1000, accepted_bytes=None)
+    limited_seconds, limited_sizes = transfer(0.1, 1000, accepted_bytes=SNAPSHOT_CHUNK_BYTES)
     assert SNAPSHOT_LARGE_CHUNK_BYTES == max(sizes)
-    assert SNAPSHOT_CHUNK_BYTES == max(old_sizes)
-    assert old_seconds > 5 * seconds
+    assert SNAPSHOT_CHUNK_BYTES == max(limited_sizes)
+    assert limited_seconds > 5 * seconds
 
 
 @pytest.mark.parametrize(("round_trip_seconds", "megabits"), [(0.1, 0.1), (0.1, 20), (0.0005, 1000)])

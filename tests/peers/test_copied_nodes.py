@@ -84,7 +84,7 @@ class CopiedNodeTests(PeersTestCase):
         self.assert_peer(again)
         self.assertEqual([], again.copied)
 
-    def test_a_copy_with_an_earlier_release_is_refused_for_good(self) -> None:
+    def test_a_copy_without_a_start_counter_is_refused_for_good(self) -> None:
         """It does not end, and would take the place of the original while that restarts."""
         copy = self.start("copy", None, COPY)
         self.network.advance(PEER_IDLE_TIMEOUT_SECONDS + 2)

@@ -13,7 +13,6 @@ from tests.cli.cli_doubles import run
 from tests.cli.operating.split_brain_cases import ORIGINAL, RESTORED, RESTORED_REVISION, UNRELATED, Machines, address_of, alarm
 
 EARLIER = "a" * 16 + "4" * 16
-NEW_FIELDS = ("is_restored", "is_used", "is_paused", "has_majority", "other_addresses")
 
 
 def doctor(machines, names, *options, scheme="http", is_json=False):
@@ -315,12 +314,11 @@ def test_an_unreachable_address_gets_a_line_and_no_node_is_to_be_stopped(address
     assert "Stop all nodes" not in out
 
 
-@pytest.mark.parametrize("has_claim", [True, False])
-def test_what_an_earlier_release_does_not_report_is_unknown(has_claim):
+def test_the_restore_of_a_node_without_a_claim_is_unknown():
     machines = Machines()
     machines.add(ORIGINAL, "n1 n2 n3", sees="n7")
-    [old] = machines.add(RESTORED, "n7")
-    old.claim = {name: value for name, value in old.claim.items() if name not in NEW_FIELDS} if has_claim else None
+    [node] = machines.add(RESTORED, "n7")
+    node.claim = None
     out = doctor(machines, "n1")
     assert f"B: serves; nodes n7; leader n7; revision {RESTORED_REVISION}; restore unknown; id {RESTORED}" == line_of("B", out)
     assert "hraft recover" in steps_to_keep("A", out)
