@@ -183,7 +183,7 @@ class Hraft(System):
         return "GET", f"/v1/kv/{key}" if is_linearizable else f"/v1/kv/{key}?level=stale", ""
 
     def plain_read(self, key: str) -> tuple[str, str, str]:
-        return "GET", f"/key/{key}", ""
+        return "GET", f"/key/{key}?level=stale", ""
 
 
 class EtcdRequests(System):

@@ -81,13 +81,13 @@ class MirroredStore:
 
         return self.done(read())
 
-    def imports(self, text, kind, *options, model=None):
+    def imports(self, text, kind, *options, model=None, prefix=PREFIX):
         """Run `hraft import` for a file in this format. `WITH_MODEL` in the options refers to `model`."""
         with pytest.MonkeyPatch.context() as patch:
             patch.setitem(sys.modules, "program", SimpleNamespace(Settings=model))
             patch.setattr(sys, "path", list(sys.path))
             patch.setattr(self.client._caller.log, "is_enabled", False)  # The real command turns its client's log off, too.
-            words = "import", "-", "--prefix", PREFIX, "--format", kind, *options
+            words = "import", "-", "--prefix", prefix, "--format", kind, *options
             result, _ = run(self.client, *words, stdin=text.encode(), is_json=True)
         self.cluster.advance(0)
         # Other lines come from the model's code.

@@ -136,7 +136,10 @@ def test_the_health_checks_of_the_containers(cluster):
     secured, folder = SecureCluster(cluster), ROOT / "docs" / "deploy"
     of_image = json.loads((folder / "Containerfile").read_text("utf-8").partition("CMD \\\n")[2].splitlines()[0])[-1]
     of_compose = yaml.safe_load((folder / "compose.yaml").read_text("utf-8"))["services"]["node0"]["healthcheck"]["test"][-1]
-    assert 0 == health_check(secured, of_image, secured.start())
+    assert 0 != health_check(secured, of_image, secured.start()), "no client could reach this node in a container"
+    node = secured.node()
+    node.options += ("--haddr", f":{node.http_port}")
+    assert 0 == health_check(secured, of_image, started(node))
     assert 0 == health_check(secured, of_compose, secured.start(*secured.certificate_options))
 
 
