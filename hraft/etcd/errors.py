@@ -122,6 +122,16 @@ def _has_no_leader(error: BaseException) -> bool:
     return isinstance(error, errors.NotLeader) and error.leader_id is None
 
 
+def response_too_large(limit_bytes: int, is_write: bool = False) -> EtcdError:
+    """Return the error for a response that can never fit into this node's buffers. Clients do not retry its code."""
+    detail = f"the response is larger than this node's limit of {limit_bytes // 2**20} MiB"
+    if is_write:
+        detail = f"the request was executed and its writes were applied, but {detail}; omit prev_kv, or read fewer keys"
+    else:
+        detail += "; read fewer keys at once, with limit"
+    return EtcdError(EXHAUSTED, f"etcdserver: {detail}")
+
+
 def check_key(key: bytes) -> None:
     if not key:
         raise EtcdError(INVALID, "etcdserver: key is not provided")

@@ -7,7 +7,7 @@ from operator import eq, gt, lt, ne
 from typing import Any, Final
 
 from hraft.cooperative_scheduler import Steps
-from hraft.etcd.errors import EXHAUSTED, REFUSALS, EtcdError
+from hraft.etcd.errors import REFUSALS, EtcdError, response_too_large
 from hraft.etcd.messages import (
     Compare,
     CompareResult,
@@ -22,7 +22,6 @@ from hraft.etcd.messages import (
     TxnResponse,
 )
 from hraft.etcd.ranges import Found, build_range_response, key_value, look_up_current_range, look_up_range
-from hraft.http.memory import CONNECTIONS_BYTES
 from hraft.kv.store import KeyValueStore
 from hraft.web.bodies import STEP_RECORDS_COUNT
 
@@ -48,8 +47,9 @@ class ReadTransaction:
     key that the transaction may compare or read at the current revision. Reads that name a revision need no capture.
     """
 
-    def __init__(self, store: KeyValueStore, request: TxnRequest) -> None:
+    def __init__(self, store: KeyValueStore, request: TxnRequest, limit_bytes: int) -> None:
         self._store = store
+        self._limit_bytes = limit_bytes
         self._revision = store.revision + 1
         #: The captured keys for each Compare and RangeRequest, by the id() of that object.
         self._found: dict[int, Found] = {}
@@ -102,7 +102,6 @@ class ReadTransaction:
             self._size_bytes += _KEY_BYTES + len(kv.key) + len(kv.value)
             if number % STEP_RECORDS_COUNT == 0:
                 yield
-        if self._size_bytes > CONNECTIONS_BYTES:
-            detail = f"the response is larger than {CONNECTIONS_BYTES // 2**20} MiB; read fewer keys at once, with limit"
-            raise EtcdError(EXHAUSTED, f"etcdserver: {detail}")
+        if self._size_bytes > self._limit_bytes:
+            raise response_too_large(self._limit_bytes)
         return response

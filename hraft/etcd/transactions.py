@@ -60,14 +60,14 @@ _Past: TypeAlias = Mapping[int, Found]
 _Header: TypeAlias = Callable[[int], ResponseHeader]
 
 
-def plan_of(message: TxnRequest, header: _Header) -> Plan[TxnResponse]:
+def plan_of(message: TxnRequest, header: _Header, response_limit_bytes: int) -> Plan[TxnResponse]:
     """Return the plan that executes an etcd transaction. Raise EtcdError if the transaction is invalid."""
     transaction = transaction_of(message)
     operations = list(simple_operations(message))
     if not any(each.request_put or each.request_delete_range for each in operations):
 
         def answer(store: KeyValueStore) -> Steps[TxnResponse]:
-            return ReadTransaction(store, message).response(message, header(store.revision))
+            return ReadTransaction(store, message, response_limit_bytes).response(message, header(store.revision))
 
         # Use this node's possibly stale data only if there are reads and all of them are serializable. Comparisons have no
         # `serializable` flag, so a transaction with only comparisons is linearizable.

@@ -215,11 +215,8 @@ class LargeResponseTests(WireTestCase):
 
     def setUp(self) -> None:
         node, clock = FakeNode(is_fresh=True), Clock()
-        self.served = SiteHarness(
-            node=node,
-            clock=clock,
-            extensions=lambda hub: [EtcdApi(EtcdService(node, FakeLeaseClock(node)), hub)],  # type: ignore[arg-type]
-        )
+        self.service = EtcdService(node, FakeLeaseClock(node))  # type: ignore[arg-type]
+        self.served = SiteHarness(node=node, clock=clock, extensions=lambda hub: [EtcdApi(self.service, hub)])
         self.node = node
         self.client = self.served.connect()
         for number in range(40):
@@ -263,12 +260,21 @@ class LargeResponseTests(WireTestCase):
 
     def test_a_response_that_could_never_be_sent(self) -> None:
         """The error names the way out, and its code is not that of a lost write."""
-        with patch("hraft.etcd.gateway.CONNECTIONS_BYTES", 2 * 1024 * 1024):
+        with patch.object(self.service, "response_limit_bytes", 2 * 1024 * 1024):
             self.send("POST", "/v3/kv/range", json.dumps({"key": b64("a"), "range_end": b64("b")}).encode())
             self.served.clock.advance(0)
         reply = self.reply()
-        text = "etcdserver: the response is larger than 2 MiB; read fewer keys at once, with limit"
+        text = "etcdserver: the response is larger than this node's limit of 2 MiB; read fewer keys at once, with limit"
         self.assertEqual((429, {"error": text, "code": 8, "message": text}), (reply.status, reply.json()))
+
+    def test_a_response_whose_last_byte_exceeds_the_limit_is_refused_for_good(self) -> None:
+        body = json.dumps({"key": b64("a"), "range_end": b64("b")}).encode()
+        self.send("POST", "/v3/kv/range", body)
+        self.served.clock.advance(0)
+        self.service.response_limit_bytes = len(self.reply().body) - 1
+        self.send("POST", "/v3/kv/range", body)
+        self.served.clock.advance(0)
+        self.assertEqual(429, self.reply().status)
 
 
 class LeaseTests(EtcdTestCase):

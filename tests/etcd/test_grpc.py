@@ -39,7 +39,7 @@ class CallTests(GrpcTestCase):
 
     def test_the_error_for_a_response_that_is_too_large_reports_that_a_write_was_applied(self) -> None:
         self.node.put(Set(b"a", b"x" * 100_000))
-        with patch("hraft.etcd.grpc.CONNECTIONS_BYTES", 1000):
+        with patch.object(self.service, "response_limit_bytes", 1000):
             for method, message in (("KV/Range", m.RangeRequest(b"a")), ("KV/Txn", m.TxnRequest(success=[READ_A]))):
                 self.assertNotIn("applied", self.failed(method, message)[1])
             code, text = self.failed("KV/DeleteRange", m.DeleteRangeRequest(b"a", prev_kv=True))

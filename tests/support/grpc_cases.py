@@ -28,7 +28,7 @@ class GrpcTestCase(SiteTestCase):
 
     def setUp(self) -> None:
         self.node: Any = FakeNode(is_fresh=True)
-        service = EtcdService(self.node, FakeLeaseClock(self.node), self.logins)  # type: ignore[arg-type]
+        self.service = service = EtcdService(self.node, FakeLeaseClock(self.node), self.logins)  # type: ignore[arg-type]
         guard = None if self.logins is None else Guard(Hosts(has_users=True), self.logins)
         self.served = SiteHarness(node=self.node, guard=guard, http2=lambda api, hub: GrpcServer(api, service, hub))
         self.clock = self.served.clock
