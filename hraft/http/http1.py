@@ -402,6 +402,9 @@ class HttpConnection(protocol.Protocol):
             if self._successor is not None:
                 self._successor.dataReceived(data)
             return
+        if data.isspace() and self._is_between_requests and not data.strip(b"\r\n"):
+            # Blank lines before a request are ignored (RFC 9112, Section 2.2), so they must not restart the idle timeout.
+            return
         self._requests.unread += data
         if not self._has_asked:
             # With a `haproxy:` endpoint, the address is only known when the first data has arrived.
@@ -425,6 +428,10 @@ class HttpConnection(protocol.Protocol):
             self._later = self._scheduler.later(self._serve)
         else:
             self._serve()
+
+    @property
+    def _is_between_requests(self) -> bool:
+        return not self._requests.unread and self._requests.headers is None
 
     def _may_gather(self, data: bytes) -> bool:
         """Return whether this lease renewal may be delayed briefly, to be batched with those of other clients.
