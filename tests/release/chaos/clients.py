@@ -27,6 +27,8 @@ REFUSED_SECONDS = 0.05
 #: One of this number of writes also sets a key that is never written again.
 WRITES_PER_KEPT_KEY = 8
 KEPT_KEYS_COUNT = 5000
+#: The share of the reads that name no `level`. The other reads ask for `linearizable`.
+DEFAULT_READS_SHARE = 0.75
 
 
 @dataclass
@@ -39,10 +41,13 @@ class Operation:
     value: str | None
     invoked_at_ns: int
     returned_at_ns: float = float("inf")
-    #: ok, not done or unknown. An unknown write may have taken effect, or may still do so.
+    #: ok, not done, unknown or stale. An unknown write may have taken effect, or may still do so. A stale read was answered by a
+    #: node without a majority, which has marked its response with an age. The checker ignores such a read.
     outcome: str = "unknown"
     #: The node to which a client has sent the request.
     node_name: str = ""
+    #: Whether this is a read without `level`, which relies on the default of /key.
+    is_default_read: bool = False
 
 
 @dataclass
@@ -115,10 +120,13 @@ class Record:
 class Client(threading.Thread):
     """Sends one request after the other until it is stopped. Reads go to any node, and most writes to the expected leader."""
 
-    def __init__(self, name: str, record: Record, nodes: Callable[[], Sequence[Node]], seed: str) -> None:
+    def __init__(
+        self, name: str, record: Record, nodes: Callable[[], Sequence[Node]], seed: str, default_reads_share: float
+    ) -> None:
         super().__init__(name=name, daemon=True)
         self._record = record
         self._nodes = nodes
+        self._default_reads_share = default_reads_share
         self._chance = random.Random(seed)
         self._is_over = threading.Event()
         self._connections: dict[str, Connection] = {}
@@ -146,6 +154,7 @@ class Client(threading.Thread):
         epoch = self._record.epochs[-1]
         key = self._chance.choice(epoch.keys)
         value = kept = body = None
+        is_default_read = False
         method, path = "GET", f"/key/{key}?level=linearizable"
         if self._chance.random() < 0.5:
             self._serial += 1
@@ -155,12 +164,17 @@ class Client(threading.Thread):
                 kept = f"kept-{value}"
                 pairs[kept] = value
             method, path, body = "POST", "/key", json.dumps(pairs).encode()
+        elif self._chance.random() < self._default_reads_share:
+            path, is_default_read = f"/key/{key}", True
         node = self._chance.choice(self._nodes())
         if value is not None and self._leader is not None and self._chance.random() < 0.7:
             node = self._leader
         operation = self._record.invoke(self.name, key, value, epoch)
         operation.node_name = node.name
+        operation.is_default_read = is_default_read
         outcome, answer = self._ask(node, method, path, body)
+        if is_default_read and outcome == "ok" and answer is not None and "x-hraft-age-ms" in answer.headers:
+            outcome = "stale"
         self._record.close(operation, outcome, answer)
         if outcome == "ok" and kept is not None and value is not None:
             self._record.kept[kept] = value

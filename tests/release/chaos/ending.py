@@ -93,7 +93,7 @@ def last_reads(record: Record, nodes: Sequence[Node]) -> list[str]:
 
 
 def differences(record: Record, nodes: Sequence[Node]) -> list[str]:
-    """Return missing acknowledged writes and differences between nodes. Every key is read from every node."""
+    """Return missing acknowledged writes and differences between nodes. Every key is read from every node's own copy."""
     keys = [key for epoch in record.epochs for key in epoch.keys]
     wrong = []
     with ThreadPoolExecutor(4) as pool:
@@ -115,7 +115,7 @@ def _different(nodes: Sequence[Node], found: Sequence[str | None], value: str | 
 def _reader(key: str) -> Callable[[Node], str | None]:
     def read(node: Node) -> str | None:
         for _ in range(3):
-            reply: Reply | None = node.ask("GET", f"/key/{key}", seconds=10)
+            reply: Reply | None = node.ask("GET", f"/key/{key}?level=stale", seconds=10)
             if reply is not None and reply.status == 200:
                 return str(reply.json().get(key))
         return None

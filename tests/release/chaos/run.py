@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.release.chaos import ending
-from tests.release.chaos.clients import CLIENTS_COUNT, EPOCH_SECONDS, Client
+from tests.release.chaos.clients import CLIENTS_COUNT, DEFAULT_READS_SHARE, EPOCH_SECONDS, Client
 from tests.release.chaos.faults import FAULTS, Fault
 from tests.release.chaos.links import Network
 from tests.release.chaos.python_clients import PythonClients
@@ -37,6 +37,7 @@ class Report:
     """The result of a run, which has passed if there is no violation."""
 
     operations_count: int = 0
+    default_reads_count: int = 0
     outcomes: dict[str, int] = field(default_factory=dict)
     injected: dict[str, int] = field(default_factory=dict)
     elections_count: int = 0
@@ -53,6 +54,7 @@ class Report:
         faults = ", ".join(f"{name} {count}" for name, count in sorted(self.injected.items()))
         return [
             f"operations: {self.operations_count} ({told})",
+            f"checked reads of /key without a level: {self.default_reads_count}",
             f"Python clients: {self.python_clients}",
             f"faults: {sum(self.injected.values())} ({faults})",
             f"elections: {self.elections_count}; longest time without an acknowledged write: {self.longest_gap_seconds:.2f} s",
@@ -98,8 +100,11 @@ class Run:
         """Run everything. Raises OSError if the cluster cannot be started."""
         self._start()
         first_term = int(self.stage.nodes[0].status()["term"])
+        # The previous release answers a read without `level` from the node's own copy, and does not mark the response.
+        default_reads_share = 0.0 if self._has_upgrades else DEFAULT_READS_SHARE
         for number in range(CLIENTS_COUNT):
-            self._clients.append(Client(f"client{number}", self.record, lambda: self.stage.nodes, f"{self._seed} {number}"))
+            seed = f"{self._seed} {number}"
+            self._clients.append(Client(f"client{number}", self.record, lambda: self.stage.nodes, seed, default_reads_share))
         for client in self._clients:
             client.start()
         if self._python_clients is not None:
@@ -225,8 +230,10 @@ class Run:
             node.terminate()
         violations += ending.unequal_disks(nodes) if status is not None else []
         violations += [defect for node in nodes for defect in node.defects()]
+        operations = [operation for epoch in record.epochs for operation in epoch.operations]
         return Report(
-            operations_count=sum(len(epoch.operations) for epoch in record.epochs),
+            operations_count=len(operations),
+            default_reads_count=sum(operation.is_default_read and operation.outcome == "ok" for operation in operations),
             outcomes=dict(record.outcomes),
             injected=dict(stage.injected),
             elections_count=term - first_term,
