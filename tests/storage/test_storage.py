@@ -131,6 +131,9 @@ class Contract:
         self.storage.save(save(HardState(9, "n2")))
         takes_snapshot(20, 6)(self.storage)
         self.assertEqual((HardState(9, "n2"), snapshot(20, 6), (), 20), essence(self.restarted()))
+        # So does a vote in the snapshot's own term, because the node could otherwise vote twice in that term.
+        takes_snapshot(25, 9)(self.storage)
+        self.assertEqual(HardState(9, "n2"), self.restarted().hard_state)
 
     @pytest.mark.scenario("S4", "S5", "S9")
     def test_a_received_snapshot_does_not_count_before_it_is_installed(self) -> None:
