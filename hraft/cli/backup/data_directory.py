@@ -27,7 +27,7 @@ from hraft.storage.directory import (
     missing_log,
     read_identity,
 )
-from hraft.storage.files import File, FileSystem, LocalFile, LocalFileSystem, data_loss_advice, names_in
+from hraft.storage.files import File, FileSystem, LocalFile, LocalFileSystem, data_loss_advice, names_in, unreadable_as_damage
 from hraft.storage.log import SEGMENT_NAME, FoundLog, LogDamaged, read_log
 from hraft.storage.log_end import read_log_end
 from hraft.storage.missing_files import missing_beginning, missing_end
@@ -39,6 +39,38 @@ class ReadOnlyFileSystem(LocalFileSystem):
 
     def open(self, path: str) -> File:
         return LocalFile(path, os.O_RDONLY)
+
+
+_BLOCK_BYTES = 4096
+
+
+class _SalvagingFileSystem(LocalFileSystem):
+    """Opens files read-only, and reads them only up to their first unreadable block, so that the data before it can be used."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        #: A description of the problem for each file that has an unreadable block, by path.
+        self.unreadable: dict[str, str] = {}
+
+    def open(self, path: str) -> File:
+        return _SalvagedFile(path, self.unreadable)
+
+
+class _SalvagedFile(LocalFile):
+    def __init__(self, path: str, unreadable: dict[str, str]) -> None:
+        super().__init__(path, os.O_RDONLY)
+        self._unreadable = unreadable
+
+    def read(self, offset: int, length: int) -> bytes:
+        data = bytearray()
+        end = offset + length
+        try:
+            with unreadable_as_damage(self.path):
+                for start in range(offset, end, _BLOCK_BYTES):
+                    data += super().read(start, min(_BLOCK_BYTES, end - start))
+        except LogCorrupted as error:
+            self._unreadable[self.path] = str(error)
+        return bytes(data)
 
 
 @contextmanager
@@ -105,6 +137,8 @@ class Contents:
     gap: str
     #: A description of the entries that are missing at the end of the log; empty if no loss is detected, or if `damage` is set.
     lost_end: str
+    #: A description of each file with an unreadable block, except for snapshots. A node cannot start with such a file.
+    unreadable: tuple[str, ...]
 
     @property
     def newest(self) -> Snapshot | None:
@@ -132,12 +166,12 @@ class Contents:
 def read_contents(path: str, identity: Identity | None = None) -> Contents:
     """Read and verify all files of a data directory. If `identity` is given, it is used instead of node.json.
 
-    Raises DirectoryUnusable if `path` is not a data directory, and DirectoryUnusable or OSError if a file cannot be read. Raises
+    Raises DirectoryUnusable if `path` is not a data directory, and DirectoryUnusable or OSError if a file cannot be used. Raises
     LogCorrupted if node.json is missing or damaged, or if the file names are inconsistent. Raises FormatUnknown if node.json or a
     snapshot has an unsupported format.
     """
-    files = ReadOnlyFileSystem()
-    identity = identity or read_identity(files, path)
+    files = _SalvagingFileSystem()
+    identity = identity or identity_of(path)
     if identity is None and has_data(path):
         raise LogCorrupted(missing_identity(path))
     if identity is None:
@@ -145,7 +179,7 @@ def read_contents(path: str, identity: Identity | None = None) -> Contents:
             f"{path} is not the data directory of a node: node.json is missing; pass the path that the node was started with"
         )
     try:
-        snapshots = _snapshots(files, f"{path}/snapshots", identity.cluster_id)
+        snapshots = _snapshots(ReadOnlyFileSystem(), f"{path}/snapshots", identity.cluster_id)
         covered_index = max((each.snapshot.index for each in snapshots if each.snapshot is not None), default=0)
         log, damage = _read_log(files, f"{path}/log", covered_index)
         segments = _segments(files, f"{path}/log", log)
@@ -153,16 +187,22 @@ def read_contents(path: str, identity: Identity | None = None) -> Contents:
     except OSError as error:
         raise DirectoryUnusable(f"{path} cannot be read: {format_error(error)}") from error
     lost_end = "" if damage else missing_end(path, log, covered_index, end, committed)
-    return Contents(path, identity, log, damage, segments, snapshots, missing_beginning(path, log, covered_index, end), lost_end)
+    gap = missing_beginning(path, log, covered_index, end)
+    return Contents(path, identity, log, damage, segments, snapshots, gap, lost_end, tuple(files.unreadable.values()))
+
+
+def identity_of(path: str) -> Identity | None:
+    """Read node.json, or return None if it is missing. Raises LogCorrupted if it is damaged or unreadable, and FormatUnknown."""
+    with unreadable_as_damage(f"{path}/node.json"):
+        return read_identity(ReadOnlyFileSystem(), path)
 
 
 def guess_cluster_id(path: str) -> str:
     """Return the cluster id of a directory that has lost its node.json, as found in its other files; "" if none has it."""
-    files = ReadOnlyFileSystem()
     for name in sorted(glob(f"{escape(path)}/snapshots/*.jsonl"), reverse=True):
         with suppress(LogCorrupted), _opened(name) as (_, layout):
             return layout.cluster_id
-    end = read_log_end(files, path, None)
+    end = read_log_end(_SalvagingFileSystem(), path, None)
     return "" if end is None else end.cluster_id
 
 
@@ -326,7 +366,7 @@ def is_of_an_application(contents: Contents) -> bool | None:
 
 def has_store(path: str) -> bool:
     """Return whether a snapshot or backup file contains the key-value store, as opposed to an application's own state."""
-    with _opened(path) as (file, layout):
+    with _opened(path) as (file, layout), unreadable_as_damage(path):
         return STORE_START.match(file.read(layout.lines_start, _START_BYTES)) is not None
 
 
@@ -384,21 +424,22 @@ def _of_directory(contents: Contents) -> list[Diagnosis]:
     directory.identity = contents.identity
     mark = directory.mark()
     found = [] if mark is None else [Diagnosis(*mark, True)]
-    is_explained = contents.damage or contents.lost_end or directory.is_founding
+    is_explained = contents.damage or contents.lost_end or contents.unreadable or directory.is_founding
     if contents.newest is None and contents.log.next_index == 1 and not is_explained:
         found.append(Diagnosis(*missing_log(contents.path, contents.identity), True))
     return found
 
 
 def _of_log(contents: Contents) -> list[Diagnosis]:
-    log, path, found = contents.log, contents.path, []
+    log, path = contents.log, contents.path
+    found = [Diagnosis(problem, data_loss_advice(path), True) for problem in contents.unreadable]
     if contents.damage is not None:
         found.append(Diagnosis(contents.damage.problem, data_loss_advice(path), True))
     for problem in log.covered:
         # The reader first tries to start again at the damaged segment. If that fails, it has recorded the same problem twice.
         if contents.damage is None or problem != contents.damage.problem:
             found.append(Diagnosis(problem, _COVERED, False))
-    if log.torn is not None and not contents.lost_end and not _of_directory(contents):
+    if log.torn is not None and not contents.lost_end and not contents.unreadable and not _of_directory(contents):
         problem = f"{path}/log/{log.torn.name}, byte {log.torn.end} of {log.torn.size}: batch {log.torn.batch} is incomplete"
         found.append(Diagnosis(problem, _TORN, False))
     found += [Diagnosis(problem, data_loss_advice(path), True) for problem in (contents.gap, contents.lost_end) if problem]

@@ -11,9 +11,11 @@ import click
 from hraft.cli.backup.data_directory import Contents, diagnose_contents, held, read_contents, state_at
 from hraft.cli.printing import field, print_error, shown
 from hraft.cli.session import NO, Session, bytes_of, offline, pass_session
+from hraft.errors import LogCorrupted
 from hraft.kv.commands import prefix_end
 from hraft.kv.records import Record
 from hraft.operating_system.shell import quote
+from hraft.storage.files import data_loss_advice
 
 
 @click.group("log")
@@ -23,6 +25,8 @@ def log() -> None:
 
 def _end_where_damaged(session: Session, contents: Contents) -> None:
     """Exit with an error if the log is damaged, because the command's output covers only the entries before the damage."""
+    if contents.unreadable:
+        session.fail(LogCorrupted(f"{'; '.join(contents.unreadable)}. {data_loss_advice(contents.path)}"))
     if contents.damage is not None:
         session.fail(contents.damage)
 
