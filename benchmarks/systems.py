@@ -62,8 +62,8 @@ class System(ABC):
         """Return the same for a read; with `is_linearizable` false, it may be stale."""
 
     def plain_read(self, key: str) -> tuple[str, str, str]:
-        """Return the request of the fastest read."""
-        return self.read(key, is_linearizable=False)
+        """Return the request of the simplest read that is up to date."""
+        return self.read(key, is_linearizable=True)
 
     def stop(self) -> None:
         """Stop all processes immediately."""
@@ -183,7 +183,7 @@ class Hraft(System):
         return "GET", f"/v1/kv/{key}" if is_linearizable else f"/v1/kv/{key}?level=stale", ""
 
     def plain_read(self, key: str) -> tuple[str, str, str]:
-        return "GET", f"/key/{key}?level=stale", ""
+        return "GET", f"/key/{key}", ""
 
 
 class EtcdRequests(System):
@@ -194,9 +194,6 @@ class EtcdRequests(System):
 
     def read(self, key: str, is_linearizable: bool) -> tuple[str, str, str]:
         return "POST", "/v3/kv/range", json.dumps({"key": _base64(key), "serializable": not is_linearizable})
-
-    def plain_read(self, key: str) -> tuple[str, str, str]:
-        return self.read(key, is_linearizable=False)
 
 
 class HraftV3(EtcdRequests, Hraft):
