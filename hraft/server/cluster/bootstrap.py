@@ -39,6 +39,7 @@ class DiscoveryReply(msgspec.Struct, frozen=True):
     is_member: bool = False
     expected_count: int | None = None
     sees: tuple[str, ...] = ()
+    requires_auth: bool = False
 
 
 class Decision(Enum):
@@ -55,8 +56,8 @@ class Bootstrap:
     `reason` is a text for the log that explains what the process is waiting for.
     """
 
-    def __init__(self, node_id: str, life: str, expected_count: int) -> None:
-        self._me = DiscoveryReply(node_id, life, expected_count=expected_count)
+    def __init__(self, node_id: str, life: str, expected_count: int, requires_auth: bool = False) -> None:
+        self._me = DiscoveryReply(node_id, life, expected_count=expected_count, requires_auth=requires_auth)
         self._expected_count = expected_count
         self._sees: tuple[str, ...] = ()
         self._founder: str | None = None
@@ -67,7 +68,7 @@ class Bootstrap:
 
     def reply(self) -> DiscoveryReply:
         """Return this node's reply to the discovery requests of other nodes."""
-        return DiscoveryReply(self._me.node_id, self._me.life, self._has_founded, self._expected_count, self._sees)
+        return msgspec.structs.replace(self._me, is_member=self._has_founded, sees=self._sees)
 
     def evaluate(self, answers: Sequence[DiscoveryReply | None]) -> Decision:
         """Decide what to do after one round of polling. `answers` has the reply of each address, or None if it sent none."""
