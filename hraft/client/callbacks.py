@@ -43,11 +43,13 @@ def log_failure(scope: Scope, name: str, error: Exception) -> None:
             scope.log.write("exception", "%s has failed", name)
 
 
-def check_on_lost(scope: Scope, callback: Callable[[], object]) -> None:
-    """Log a warning if `callback` cannot be called without arguments. Otherwise, only a real loss would reveal the mistake."""
+def check_on_lost(scope: Scope, callback: Callable[[], object]) -> bool:
+    """Return whether `callback` can be called without arguments. If not, log a warning, because only a loss would reveal that."""
     try:
         signature(callback, follow_wrapped=False).bind()
     except TypeError as error:
         scope.log.write("warning", "on_lost needs a function without arguments, as in on_lost(stop): %s", error)
+        return False
     except Exception:  # Some built-in functions have no signature, and from Python 3.14 on, an annotation can raise an error.
         pass
+    return True
