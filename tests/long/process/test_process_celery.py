@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 import signal
+import sys
 from collections import Counter
 from contextlib import ExitStack
 
@@ -286,3 +287,30 @@ def test_two_schedulers_run_a_decorated_job_once_in_each_period(cluster, record_
     assert [] == [(began, ended) for began, ended in calls if not any(began <= each and ran <= ended for each, ran in runs)]
     assert "hraft's decorator goes directly above" in worker.log()
     record_property("periods", f"{len(periods)} run, {periods[-1] - periods[0] + 1 - len(periods)} without a run")
+
+
+SLOW_TASK = """
+@app.task
+def work():
+    Path("begun").touch()
+    time.sleep(7)  # This is longer than the time that hraft allows between SIGTERM and SIGKILL.
+    Path("finished").touch()
+
+
+if __name__ == "__main__":
+    app.send_task("shop.work")
+"""
+
+
+def test_a_worker_under_a_lock_finishes_its_task_after_sigterm(cluster):
+    cluster.start(1)
+    (cluster.folder / "shop.py").write_text(APPLICATION + SLOW_TASK)
+    (cluster.folder / "queue").mkdir()
+    with Program(cluster, "sender", "shop") as sender:
+        assert 0 == sender.process.wait(PATIENCE_SECONDS)
+    worker = (sys.executable, "-m", "celery", "-A", "shop", "worker", "--concurrency", "1")
+    with Program(cluster, "worker", "hraft", "lock", "worker", "--", *worker) as holder:
+        wait_until((cluster.folder / "begun").exists, "the task has begun")
+        holder.process.terminate()
+        assert 128 + signal.SIGTERM == holder.process.wait(PATIENCE_SECONDS)
+    assert (cluster.folder / "finished").exists()
