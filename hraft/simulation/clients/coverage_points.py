@@ -35,6 +35,7 @@ NAMES = (
     "a job has ended while the store was full",
     "a broken lock has refused a write",
     "a release has revealed the loss of a lock",
+    "a block or a release has raised LockLost",
     "a wait has ended with its client",
     # Watches and mirrors.
     "a hub has paused in the middle of a change",
