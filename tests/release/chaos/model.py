@@ -23,6 +23,8 @@ LOCK = PREFIX + "lock"
 TTL_SECONDS = 2
 
 OK, NOT_DONE, UNKNOWN = "ok", "not done", "unknown"
+#: The results of a release, or of a block's end: it has raised LockLost, `on_lost` has reported a loss, or neither has happened.
+RAISED, CALLED_BACK, RELEASED = "raised", "called back", "released"
 
 
 class Record(NamedTuple):
@@ -50,7 +52,8 @@ class Change(NamedTuple):
 class Call:
     """One call of a client, with its arguments and its result. Times are seconds on the monotonic clock.
 
-    The kinds are put, put-if, txn, increment, leased-put, fenced-put, get, range, mirror, watch, revoke, acquire and is-held.
+    The kinds are put, put-if, txn, increment, leased-put, fenced-put, get, range, mirror, watch, revoke, acquire, is-held
+    and release.
     """
 
     kind: str
@@ -61,7 +64,7 @@ class Call:
     ended_at: float = inf
     outcome: str = UNKNOWN
     #: A write's revision, or None if its condition was false; an increment's sum; a read's records; a fencing token;
-    #: or the first change of a watch.
+    #: the first change of a watch; or how a release has ended.
     result: Any = None
     #: The revision of the whole store that the response has reported, if any.
     revision: int | None = None
@@ -99,6 +102,7 @@ def violations(history: History) -> Iterator[str]:
     model = _Model(history)
     yield from model.replay()
     yield from model.check_real_time()
+    yield from _check_releases(history.calls)
     for name, watch in history.watches.items():
         yield from _check_watch(name, watch, history.order)
     for name, contents in history.mirrors.items():
@@ -110,6 +114,19 @@ def violations(history: History) -> Iterator[str]:
             yield from _check_watch(str(call), [call.result], history.order[first : first + 1])
     if leased := sorted(key for key, record in model.states[-1].items() if record.lease is not None):
         yield f"lease never ends: {leased} still exist, although no program uses a lease or the lock any more"
+
+
+def _check_releases(calls: list[Call]) -> Iterator[str]:
+    """Check that a release reports a known loss, and no impossible one. In a chaos run, only an expiry takes a lock away."""
+    began_at = {call.result: call.began_at for call in calls if call.kind == "acquire" and call.outcome == OK}
+    known_losses = {call.fence for call in calls if call.kind == "is-held" and call.outcome == NOT_DONE}
+    for call in calls:
+        if call.kind != "release" or call.outcome != OK:
+            continue
+        if call.result == RELEASED and call.fence in known_losses:
+            yield f"hidden loss: the lock was no longer held, but the program was not told in {call}"
+        if call.result != RELEASED and call.ended_at < began_at[call.fence] + TTL_SECONDS:
+            yield f"false loss: the lock cannot have expired before {call}"
 
 
 def _check_watch(name: str, watch: list[Change], order: list[Change]) -> Iterator[str]:
@@ -316,7 +333,7 @@ class _Model:
                 position = self._position(self._executed[call.number])
                 if position <= floor.position:
                     yield f"write too early: {call} began after {floor.evidence}, but is not ordered after it"
-            elif call.outcome == OK and call.kind != "watch":
+            elif call.outcome == OK and call.kind not in ("watch", "release"):
                 ceiling = ceilings[call.ended_at]
                 position = self._first_explanation(call, range(floor.position, ceiling.position))
                 if position is None:

@@ -81,6 +81,12 @@ class Program:
         """Start the program in its runtime. `options` are passed to the clients."""
         self._spawn(self._run(endpoints, options))
 
+    async def enter(self, stack: AsyncExitStack, manager: Any) -> Any:
+        """Begin a `with` or an `async with` block, as the program's client requires."""
+        if self.runtime.client_class is hraft.BlockingClient:
+            return stack.enter_context(manager)
+        return await stack.enter_async_context(manager)
+
     def _spawn(self, work: Coroutine) -> None:
         async def guarded() -> None:
             try:
@@ -95,18 +101,13 @@ class Program:
         async with AsyncExitStack() as stack:
             stack.callback(setattr, self, "is_closed", True)
 
-            async def enter(manager: Any) -> Any:
-                if self.runtime.client_class is hraft.BlockingClient:
-                    return stack.enter_context(manager)
-                return await stack.enter_async_context(manager)
-
             clients = {}
             for name, is_idempotent in (("with session", True), ("without session", False)):
                 client = self.runtime.client_class(endpoints, idempotent=is_idempotent, **_TIMEOUTS, **options)
-                clients[f"{self.runtime.name} {name}"] = await enter(client)
+                clients[f"{self.runtime.name} {name}"] = await self.enter(stack, client)
             with_session, without_session = clients.values()
-            mirror = await enter(without_session.mirror(model.DATA, start_timeout_seconds=_PATIENCE_SECONDS))
-            unsynced = await enter(with_session.mirror(model.DATA, start_timeout_seconds=_PATIENCE_SECONDS))
+            mirror = await self.enter(stack, without_session.mirror(model.DATA, start_timeout_seconds=_PATIENCE_SECONDS))
+            unsynced = await self.enter(stack, with_session.mirror(model.DATA, start_timeout_seconds=_PATIENCE_SECONDS))
             self._spawn(self._watch(without_session))
             for number in range(_WORKERS_COUNT):
                 worker = _Worker(self, clients, mirror, random.Random(f"{self._seed} {self.runtime.name} {number}"))
@@ -249,31 +250,51 @@ class _Worker:
 
     async def _use_lock(self, client: Any) -> None:
         """Write under the lock, sometimes until after its loss. Then try to write with the old fencing token."""
-        lock = client.lock(model.LOCK, ttl_seconds=TTL_SECONDS)
+        lock = client.lock(model.LOCK, ttl_seconds=TTL_SECONDS, timeout_seconds=0.5)
+        losses = []
+        if self._chance.random() < 0.3:
+            lock.on_lost(lambda: losses.append(None))
         key = self._chance.choice(_KEYS)
-        with self._calling("acquire") as acquiring:
-            fence = await result_of(lock.acquire(0.5))
-            acquiring.result = fence.revision
-        if acquiring.outcome != model.OK:
-            return
+        async with AsyncExitStack() as stack:
+            with self._calling("acquire") as acquiring:
+                if self._chance.random() < 0.5:
+                    holder = await self._program.enter(stack, lock)
+                    fence = holder
+                else:
+                    holder = lock
+                    fence = await result_of(lock.acquire())
+                    stack.push_async_callback(lambda: result_of(lock.release()))
+                acquiring.result = fence.revision
+            if acquiring.outcome != model.OK:
+                return
+            await self._write_under_lock(holder, key, acquiring)
+            with self._calling("release", fence=fence.revision) as call:
+                call.result = model.RAISED
+                with suppress(hraft.LockLost):
+                    await stack.aclose()
+                    await self._sleep(0.2)  # The callback may run in another thread.
+                    call.result = model.CALLED_BACK if losses else model.RELEASED
+        with self._calling("txn", fence=fence.revision, put=(key,)) as call:
+            _keep_result(call, await result_of(client.txn([fence.holds], [Put(key, str(call.number))])))
+
+    async def _write_under_lock(self, holder: Any, key: str, acquiring: Call) -> None:
+        """Write through a lock, or through what its block has given."""
+        token = acquiring.result
         if self._chance.random() < _CUT_OFF_CHANCE:
             self._program.relay.hold(TTL_SECONDS + 1.0)
             await self._sleep(self._chance.uniform(0.0, TTL_SECONDS + 1.0))
         elif not self._program.has_renewed_lock or self._chance.random() < _LONG_HOLD_CHANCE:
             await self._sleep(TTL_SECONDS + 0.2)
         for _ in range(3):
-            with self._calling("is-held") as call:
-                if not lock.is_held:
+            with self._calling("is-held", fence=token) as call:
+                if not holder.is_held:
                     raise hraft.LockLost("the holder has noticed the loss")
-                call.result = fence.revision
-            with self._calling("fenced-put", fence=fence.revision, put=(key,)) as call:
-                _keep_result(call, await result_of(lock.put(key, str(call.number))))
+                call.result = token
+            with self._calling("fenced-put", fence=token, put=(key,)) as call:
+                _keep_result(call, await result_of(holder.put(key, str(call.number))))
                 if call.began_at > acquiring.ended_at + TTL_SECONDS:
                     self._program.has_renewed_lock = True
             await self._sleep(0.05)
-        await result_of(lock.release())
-        with self._calling("txn", fence=fence.revision, put=(key,)) as call:
-            _keep_result(call, await result_of(client.txn([fence.holds], [Put(key, str(call.number))])))
 
 
 def _keep_result(call: Call, result: hraft.TxnResult) -> None:

@@ -111,6 +111,15 @@ def hold_twice(history):
     add_call(history, "is-held", 13.5, result=9)
 
 
+def release(history, result, began_at=13.0):
+    add_call(history, "release", began_at, fence=9, result=result)
+
+
+def release_after_a_known_loss(history, result):
+    history.calls.append(Call("is-held", 29, began_at=12.8, ended_at=12.9, outcome=NOT_DONE, fence=9))
+    release(history, result)
+
+
 def miss_write_in_doubt(history):
     edit(history, 1, outcome=UNKNOWN, result=None, began_at=0.1, ended_at=0.2)
     add_call(history, "get", 0.5, prefix=A, result={})
@@ -169,6 +178,9 @@ WRONG = [
     ("wrong watch", lambda history: watch(history, [0, *range(2, 12)])),
     ("wrong watch", lambda history: watch(history, [0, *range(12)])),
     ("wrong watch", lambda history: watch(history, range(11))),
+    ("hidden loss", lambda history: release_after_a_known_loss(history, model.RELEASED)),
+    ("false loss", lambda history: release(history, model.RAISED, began_at=10.0)),
+    ("false loss", lambda history: release(history, model.CALLED_BACK, began_at=10.0)),
     ("wrong watch", watch_wrong_value),
     ("wrong mirror", lambda history: mirror(history, 11, 4)),
     ("wrong mirror", lambda history: history.mirrors.update(program=[events_of(history, 1) | {B: events_of(history, 4)[B]}])),
@@ -216,6 +228,9 @@ def test_each_rule_has_a_wrong_history():
         lambda history: edit(history, 3, began_at=1.2, result={}),
         lambda history: revoke(history, UNKNOWN, 8.0),
         miss_write_in_doubt,
+        lambda history: release(history, model.RELEASED),
+        lambda history: release_after_a_known_loss(history, model.RAISED),
+        lambda history: release_after_a_known_loss(history, model.CALLED_BACK),
         lambda history: mirror(history, 4, 11),
     ],
 )
