@@ -80,7 +80,8 @@ class HraftDriver(Driver):
         return await self.semaphore(name, 1)
 
     async def semaphore(self, name: str, limit: int) -> Held | None:
-        lock = await self.call(self.client.lock, name, ttl_seconds=TTL_SECONDS, limit=limit)
+        # The run's faults can cost a holder its lock. The run itself checks that holders don't overlap within their leases.
+        lock = await self.call(self.client.lock, name, ttl_seconds=TTL_SECONDS, limit=limit, raise_if_lost=False)
         try:
             fence = await self.call(lock.acquire, LOCK_WAIT_SECONDS)
         except Failed as error:

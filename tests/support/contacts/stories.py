@@ -103,7 +103,7 @@ async def is_closed_after_a_break(stage, subject):
 async def ends_with_its_stack(stage, subject):
     thing = await subject.create()
     stack = stage.host.stack()
-    await stage.host.push(stack, thing)
+    subject.entered(await stage.host.push(stack, thing))
     stack = stack.pop_all()
     gc.collect()
     await subject.check_works(thing)

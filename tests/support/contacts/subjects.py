@@ -45,6 +45,9 @@ class Subject:
         """Begin to use the object without a block."""
         await self.host.enter(thing)
 
+    def entered(self, result) -> None:
+        """Do what a program must do with the result of entering the object."""
+
     def between_file_writes(self):
         """Return a context in which the object writes no file. test_disk.py covers the waits for the lock and for fsync."""
         return nullcontext()
@@ -168,10 +171,10 @@ class Job(Holder):
         return self.stage.client.once(self.name, "2027-01", ttl_seconds=TTL_SECONDS)
 
     async def start(self, thing) -> None:
-        assert await self.host.enter(thing), "the job is taken for done"
+        self.entered(await self.host.enter(thing))
 
-    def is_held(self, thing) -> bool:
-        return True  # A job does not offer this.
+    def entered(self, result) -> None:
+        assert result, "the job is taken for done"
 
     async def check_last(self, thing=None) -> None:
         if thing is None:
