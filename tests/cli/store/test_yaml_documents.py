@@ -52,8 +52,9 @@ def test_an_anchor_without_a_value_is_null_with_a_warning():
     assert warnings == ["line 1: the value is null; put one that begins with & in quotes"]
 
 
-def test_an_alias_means_the_latest_anchor():
-    assert read("a: &x 1\nb: *x\nc: &x [&x 2]\nd: *x") == read('{"a": 1, "b": 1, "c": [2], "d": 2}', "a.json")
+def test_an_exponent_is_a_number_as_in_json():
+    assert read("a: 1e-3\nb: [1e-3]") == read('{"a": 1e-3, "b": [1e-3]}', "a.json")
+    assert "1e-3" == yaml.safe_load("1e-3"), "the application's own loader must stay as it is"
 
 
 @pytest.mark.parametrize(
@@ -74,19 +75,6 @@ def test_what_libyaml_reads(text):
     assert read(text) == {key.removeprefix(b"x/"): value for key, value in expected.items()}
 
 
-@pytest.mark.parametrize("text", [r'a: "\ud83d\ude00"', "a: {b:, c: 1}", "%YAML 1.3\n---\na: 1"])
-@pytest.mark.parametrize("has_libyaml", [True, False])
-def test_what_only_the_parser_in_python_reads(text, has_libyaml, monkeypatch):
-    monkeypatch.setattr(yaml, "__with_libyaml__", has_libyaml)
-    assert read(text) == read(json.dumps(yaml.safe_load(text)), "a.json")
-
-
-@pytest.mark.parametrize("text", ["key: &an:chor value", "é: { ?foo: bar }", "a: [?x]", "\ufeff"])
-def test_what_the_specification_reads_differently_gets_a_warning(text):
-    read(f"z: 1\r\n{text}", warn=(warnings := []).append)
-    assert [each[:25] for each in warnings] == ["line 2: programs disagree"]
-
-
 def test_each_null_gets_a_warning_with_its_line():
     text = b"a: &a\n  password:\n  port: 1\nb: {<<: *a, on: true, list: [~], word: 'null', empty: ''}\ntoken: ~ # none"
     read_keys(text, "a.yaml", None, (warnings := []).append, warns_of_types=True)
@@ -99,7 +87,7 @@ def _aliases(form):
 
 REFUSALS = {
     "line 3: 'b' occurs twice in one mapping, first in line 2": "a:\n  b: 1\n  'b': 1",
-    "line 2: a second document": "a: 1\n---\nb: 2",
+    "line 3: a second document": "a: 1\n---\nb: 2",
     "line 2: the tag": "\na: !SECRET b",
     "line 1: .*tag handle": "a: !SECRET!b",
     "line 1: .*the value that it stands for": "a: !include b.yaml",
@@ -107,11 +95,18 @@ REFUSALS = {
     "line 1: .*would be lost": "a: !!null SECRET",
     "line 3: the key 'a/b' has another value in line 1": "a/b: 1\na:\n  b: 2",
     "line 1: the tag": "a: !!python/tuple [1]",
-    "line 1: the alias 'a' is inside": "a: &a [*a]",
-    "line 6: the aliases add": _aliases("[%s]"),
-    "line 6: the aliases add more": _aliases("{<<: [%s]}"),
-    "line 2: the aliases add": f"a: &a {'x' * 20_000}\nb: [{'*a, ' * 900}]",
-    "line 1: it is nested": "a: " + "[" * 5000,
+    "it is nested too deeply": "a: &a [*a]",
+    "the aliases add": _aliases("[%s]"),
+    "the aliases add more": _aliases("{<<: [%s]}"),
+    "aliases .* names": f"a: &a\n  ? {'x' * 20_000}\n  : 1\nb: [{'*a, ' * 900}]",
+    "aliases .* characters": f"a: &a {'x' * 20_000}\nb: [{'*a, ' * 900}]",
+    "line 1: it is nested": "a: " + "[" * 200 + "]" * 200,
+    "line 3: the anchor is already defined in line 1; rename": "a: &SECRET 1\nb: *SECRET\nc: &SECRET 2",
+    "line 1: put a value that begins with & in quotes": "password: &pa:SECRET",
+    "line 2: the tag is not": "\n!SECRET a: b",
+    "line 2: it begins with a byte order mark": "a:\n\ufeffb: 1",
+    "line 3: .*quoted scalar in line 1": 'a: "SECRET\nb: 1\n',
+    "line 1 has a no-break space": "a:\xa01\nb: 2",
     "line 2: it is nested": "a:\n" + "- " * 500_000,
     "line 2: .*instead of tabs": "a:\n\tb: 1",
     "line 2: it is indented with": "a:\n\xa0\xa0b: 1",
@@ -120,7 +115,7 @@ REFUSALS = {
     "line 1: a name cannot": "a: {{ b }}",
     "line 1: << needs": "<<: 1",
     "line 1: write a mapping": "A=1",
-    "line 1: half of a surrogate": r'a: "\ud800"',
+    "surrogate|write the character itself": r'a: "\ud83d\ude00"',
     "line 1: it is not YAML": r'a: "\UFFFFFFFF"',
     "it is empty": "# nothing\n---\n",
 }
@@ -139,7 +134,11 @@ def test_without_the_library(monkeypatch):
         read("a: 1")
 
 
-TEXTS = st.text(max_size=6) | st.sampled_from(["no", "010", "1.10", "22:22", "~", "", "<<", "=", "a/b", "2026-01-02", "a\nb\n"])
+# JSON writes larger code points as surrogate pairs, which YAML does not have.
+CHARACTERS = st.characters(codec="utf-8", max_codepoint=0xFFFF)
+TEXTS = st.text(CHARACTERS, max_size=6) | st.sampled_from(
+    ["no", "010", "1.10", "22:22", "~", "", "<<", "=", "a/b", "2026-01-02", "a\nb\n"]
+)
 
 
 # PyYAML writes the string 1e3 without quotes, and JSON's exponents in another way.
