@@ -100,22 +100,15 @@ def test_a_key_that_hides_an_entry_stays_with_a_warning(node):
     assert {"p/options": TABLE, "p/options/tls": "off"} == node.values("p/")
 
 
-def test_other_tables_keep_their_keys(node):
-    database = {"host": "a", "anything": 1, "options": {"size": 1}}
-    file = {"options": {"a": "b"}, "labels": {"a": 1}, "databases": {"main": database}, "anything": {"a": True}}
-    warnings = re.findall("warning: '(.*?)'", node.imports(file, *WITH_MODEL)[0].stderr)
-    assert ["p/anything/a", "p/databases/main/anything", "p/labels/a"] == warnings
-    assert {*warnings, "p/options/a", "p/databases/main/host", "p/databases/main/options"} == node.values("p/").keys()
-
-
-def test_a_table_that_is_too_large_for_one_key_gets_a_warning(node):
+def test_a_table_that_is_too_large_for_one_key_is_refused_if_it_would_lose_a_type(node):
     half = "x" * (limits.REQUEST_BODY_BYTES // 2)
     result, _ = node.imports({"options": {"a": half, "b": half, "debug": False}}, *WITH_MODEL, "--dry-run")
-    assert (0, True) == (result.exit_code, "'p/options/debug': it is read as text" in result.stderr)
+    assert 2 == result.exit_code
+    assert "'p/options/debug'" in result.stderr
 
 
 def test_a_table_does_not_replace_another_value_of_its_key(node):
-    node.imports({"databases/a/options": '{"a": 1}', "databases": {"a": {"options": {"b": 2}}}}, *WITH_MODEL)
+    node.imports({"databases/a/options": '{"a": 1}', "databases": {"a": {"options": {"b": "2"}}}}, *WITH_MODEL)
     assert {"p/databases/a/options": '{"a": 1}', "p/databases/a/options/b": "2"} == node.values("p/")
 
 
@@ -147,7 +140,7 @@ class WithValidator(BaseModel):
 
 
 @pytest.mark.parametrize(
-    ("model", "entry"), [(WithOpenDb, {"echo": False}), (WithOpenDb, {"pool": {"echo": False}}), (WithValidator, {"size": "5"})]
+    ("model", "entry"), [(WithOpenDb, {"echo": "5"}), (WithOpenDb, {"pool": {"echo": "5"}}), (WithValidator, {"size": "5"})]
 )
 def test_a_nested_model_keeps_its_keys_and_so_its_default_instance(node, model, entry):
     sys.modules["program"].Settings = model
@@ -222,7 +215,7 @@ def test_a_check_with_many_errors_takes_linear_work(target):
         values = {f"targets/{n}/options/{'uri' if target is Target else 'url'}": b"http://h%03d" % n for n in range(count)}
         reader, profile = SettingsReader(Targets, ""), cProfile.Profile()
         re.purge()
-        errors = profile.runcall(reader.check, values).errors
+        errors = profile.runcall(lambda: reader.errors(reader.convert(values)))
         assert count == len(errors)
         assert not any("http" in str(error) for error in errors)
         return sum(entry.callcount for entry in profile.getstats())

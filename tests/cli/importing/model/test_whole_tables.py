@@ -1,0 +1,104 @@
+"""Which tables `hraft import --model` stores as JSON in one key."""
+
+import json
+from collections import OrderedDict
+from datetime import timedelta
+from typing import Annotated, Any
+
+import pytest
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Secret, create_model
+
+from tests.support.mirrored_store import WITH_MODEL
+
+Days = Annotated[timedelta, BeforeValidator(lambda value: timedelta(days=value) if isinstance(value, int) else value)]
+Pairs = Annotated[list[tuple[str, str]], BeforeValidator(lambda table: list(table.items()))]
+OnlyFirst = Annotated[dict[str, str], AfterValidator(lambda table: dict(list(table.items())[:1]))]
+UNSORTED = {"vip": "a", "default": "b"}
+SORTED = {"default": "b", "vip": "a"}
+
+
+class Db(BaseModel):
+    host: str = "localhost"
+    options: dict[str, Any] = {}
+
+
+def imports(store, model, table, *options):
+    return store.imports(json.dumps({"a": table}), "json", *WITH_MODEL, *options, model=model)
+
+
+def with_a(annotation):
+    return create_model("Settings", a=(annotation, ...))
+
+
+#: An annotation, a table of the file, and the stored keys.
+TABLES = {
+    "typed entries": (dict[str, int], {"b": 1}, ["a/b"]),
+    "plain strings without a type": (dict[str, Any], {"b": "c"}, ["a/b"]),
+    "a number without a type": (dict[str, Any], {"b": 1}, ["a"]),
+    "false without a type": (dict[str, Any], {"b": False}, ["a"]),
+    "a string that looks typed": (dict[str, Any], {"b": "false"}, ["a"]),
+    "a nested table without a type": (dict[str, Any], {"b": {"c": "d"}}, ["a"]),
+    "an OrderedDict": (OrderedDict[str, str], UNSORTED, ["a"]),
+    "an OrderedDict in byte order": (OrderedDict[str, str], SORTED, ["a"]),
+    "a validator that depends on the order": (OnlyFirst, UNSORTED, ["a"]),
+    "a validator that makes a list": (Pairs, UNSORTED, ["a"]),
+    "a validator that depends on the types": (dict[str, Days], {"logs": 30}, ["a"]),
+    "a nested model": (Db, {"host": "b", "options": {"c": 1}}, ["a/host", "a/options"]),
+    "a table of models": (dict[str, Db], {"main": {"host": "b"}}, ["a/main/host"]),
+}
+
+
+@pytest.mark.parametrize(("annotation", "table", "keys"), TABLES.values(), ids=TABLES)
+def test_a_mirror_gets_the_table_of_the_file(store, annotation, table, keys):
+    model = with_a(annotation)
+    assert "" == imports(store, model, table).messages
+    assert keys == list(store.keys())
+    assert model(a=table) == store.new_value(model)
+
+
+@pytest.mark.parametrize("annotation", [dict[str, str], Secret[dict[str, str]], Any])
+def test_a_table_that_loses_its_order_keeps_its_keys_and_gets_a_warning(store, annotation):
+    [warning] = imports(store, with_a(annotation), UNSORTED).warnings
+    assert "byte order: 'p/a'; if the order matters, declare the field as an OrderedDict" in warning
+    assert ["a/default", "a/vip"] == list(store.keys())
+
+
+def test_an_ordered_dict_replaces_its_separate_keys_and_follows_the_file(store):
+    model = with_a(OrderedDict[str, str])
+    store.put("a/vip", "old")
+    for table in UNSORTED, SORTED:
+        assert "" == imports(store, model, table).messages
+        assert ["a"] == list(store.keys())
+        assert OrderedDict(table) == store.new_value(model).a
+
+
+def test_a_number_in_an_ordered_dict_of_strings_is_refused(store):
+    outcome = imports(store, with_a(OrderedDict[str, str]), {"port": 8080})
+    assert 2 == outcome.exit_code
+    assert "'p/a'" in outcome.errors[0]
+
+
+def test_a_number_for_a_string_keeps_its_key_because_json_would_be_invalid(store):
+    model = with_a(dict[str, str])
+    imports(store, model, {"port": 8080})
+    assert {"port": "8080"} == store.new_value(model).a
+
+
+def test_importing_a_table_again_with_the_model_repairs_its_types(store):
+    model = with_a(dict[str, Any])
+    store.imports("a.debug = false", "toml")
+    assert "'p/a/debug'" in store.imports("{}", "json", *WITH_MODEL, "--dry-run", model=model).errors[0]
+    imports(store, model, {"debug": False})
+    assert {"debug": False} == store.new_value(model).a
+
+
+def test_a_yaml_exponent_is_a_number_with_a_warning_if_pyyaml_reads_a_string(store):
+    model = with_a(dict[str, Any])
+    [warning] = store.imports("a:\n  commit: 1e3\n  rate: 1e-3\n  size: 1.0e+3", "yaml", *WITH_MODEL, model=model).warnings
+    assert "stored as numbers: 'p/a/commit' (line 2), 'p/a/rate' (line 3);" in warning
+    assert {"commit": 1000, "rate": 0.001, "size": 1000} == store.new_value(model).a
+
+
+def test_an_unknown_name_in_a_whole_table_is_named_with_its_entry(store):
+    outcome = imports(store, with_a(OrderedDict[str, Db]), {"z": {"hots": "a"}, "b": {}})
+    assert "'p/a/z/hots': the model has no such field; did you mean 'p/a/z/host'?" in outcome.errors[0]
