@@ -127,7 +127,7 @@ ACCEPTED = {
     "false for bool | str in an export": (with_a(bool | str), "json", '{"a": "false", "size": "5"}', False),
     "days as a duration": (with_a(Days), "toml", 'a = "P30D"', timedelta(days=30)),
     "a duration that pydantic rejects": (with_a(timedelta), "toml", 'a = "5m"', timedelta(minutes=5)),
-    "None in TOML": (with_a(str | None), "toml", 'size = 5\na = "null"', None),
+    "None in TOML": (with_a(int | None), "toml", 'size = 5\na = "null"', None),
     "the digits of a Decimal": (with_a(Decimal), "toml", "a = 0.10000000000000000001", Decimal("0.10000000000000000001")),
     "bytes": (Token, "toml", 'a = "abcd"', b"abcd"),
     "a TOML date": (with_a(date), "toml", "a = 2027-01-01", date(2027, 1, 1)),
@@ -154,12 +154,13 @@ WARNED = {
     "a YAML date for a validator": (with_a(InUtc), "yaml", "a: 2027-01-01 10:00:00", "dates and times as text"),
     "a date in a list without types": (with_a(list[Any]), "toml", "a = [2027-01-01]", "dates and times as text"),
     "a date in a table without types": (with_a(dict[str, Any]), "toml", "a = {b = 2027-01-01, c = 1}", "dates and times as text"),
+    "the string null": (with_a(str | None), "toml", 'size = 5\na = "null"', "read as None"),
     "a number for a string": (with_a(str), "toml", "a = 1.10", "read as text"),
 }
 
 
 @pytest.mark.parametrize(("model", "kind", "text", "words"), WARNED.values(), ids=WARNED)
-def test_a_value_that_becomes_text_gets_a_warning(store, model, kind, text, words):
+def test_a_difference_that_a_file_cannot_always_avoid_gets_a_warning(store, model, kind, text, words):
     outcome = store.imports(text, kind, *WITH_MODEL, model=model)
     assert 0 == outcome.exit_code
     [warning] = outcome.warnings
