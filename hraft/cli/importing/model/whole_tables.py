@@ -58,6 +58,15 @@ class _FileTable(NamedTuple):
         return False
 
     @property
+    def has_boolean_beside_text(self) -> bool:
+        """Whether an entry such as `bool | str` is a boolean. From its own key, hraft 0.16 would read `false` as a string."""
+        if self.reading is None or self.reading.rest is None or self.has_nested_model:
+            return False
+        if not self.reading.rest.takes_text or self.reading.rest.is_only_text:
+            return False
+        return any(isinstance(value.in_file, bool) for value in self.values.values())
+
+    @property
     def is_in_byte_order(self) -> bool:
         names = [value.path[len(self.path)].encode() for value in self.values.values()]
         return names == sorted(names)
@@ -74,7 +83,7 @@ def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, convert: _Co
         if table.loses_types:
             _warn_of_exponents(table, warn)
             whole.append(table.path)
-        elif table.is_ordered_dict:
+        elif table.is_ordered_dict or table.has_boolean_beside_text:
             whole.append(table.path)
         elif not table.has_nested_model:
             undecided.append(table.path)
