@@ -109,6 +109,8 @@ REFUSALS = {
     "line 1 has a no-break space": "a:\xa01\nb: 2",
     "line 2: it is nested": "a:\n" + "- " * 500_000,
     "line 2: .*instead of tabs": "a:\n\tb: 1",
+    "line 1: .*Markdown": "```yaml\na: 1\n```",
+    "line 1: .*begins with @ in quotes": "a: @SECRET",
     "line 2: it is indented with": "a:\n\xa0\xa0b: 1",
     "line 2: YAML does not allow": "a: 1\nb: \x1b",
     "line 1: .*undefined alias": "a: *SECRET",
