@@ -9,9 +9,8 @@ import secrets
 import sys
 
 import pytest
-from hypothesis import HealthCheck, given, seed, settings
 
-from tests.support.drawn_models import judge, models
+from tests.support.drawn_models import check_models
 
 MODELS_COUNT = 1000
 
@@ -28,18 +27,5 @@ def test_a_key_changes_the_value_as_in_the_library_or_is_named(capsys):
     number = int(os.environ.get("HRAFT_MODELS_SEED") or secrets.randbits(32))
     repeat = f"HRAFT_MODELS_SEED={number} tox -e foreign-settings -- tests/foreign_settings/test_new_models.py"
     show(capsys, f"the settings models are drawn with the seed {number}; to repeat this run: {repeat}")
-    counts = []
-
-    @seed(number)
-    @settings(max_examples=MODELS_COUNT, suppress_health_check=list(HealthCheck))
-    @given(models())
-    def check(model):
-        counts.append(judge(*model))
-
-    check()
-    same_count, named_count = map(sum, zip(*counts, strict=True))
-    show(
-        capsys, f"{len(counts)} models: {same_count} keys were read as by the library, and {named_count} were named in a message"
-    )
-    assert same_count > len(counts)
-    assert named_count < same_count / 10  # A message must remain the exception.
+    outcomes = check_models(MODELS_COUNT, number)
+    show(capsys, f"{outcomes['same']} keys were read as by the library, and {outcomes['named']} were named in a message")

@@ -7,7 +7,7 @@ from typing import Any
 
 import pydantic
 import pytest
-from hypothesis import event, given, settings
+from hypothesis import given, settings
 
 from hraft import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
@@ -17,20 +17,17 @@ require("pydantic_settings", find_spec("pydantic_settings"), 'pip install -e ".[
 
 from tests.support.drawn_settings import (  # noqa: E402
     IMPORTS,
+    check_files,
     check_overrides,
-    files,
     from_file,
     from_store,
     is_same,
-    judge,
     overridden_documents,
 )
 
 
-@settings(max_examples=300)
-@given(files())
-def test_a_file_gives_the_same_instance_or_a_message(file):
-    event(judge(*file))
+def test_a_file_gives_the_same_instance_or_a_message():
+    check_files(300)
 
 
 @settings(max_examples=150)
@@ -71,6 +68,18 @@ ANNOTATIONS = [
 UNTYPED = [dict, dict[str, Any], dict[str, Any] | None, dict[str, object]]
 #: What JSON does not have.
 ONLY_TEXT = {"inf", ".inf", "2027-01-01", "2027-01-01T03:04:05", "03:04:05", "no", "010", "22:22"}
+#: PyYAML reads these as booleans, numbers or dates, and YAML 1.2 does not. They stay text, with a warning.
+OF_OLD_YAML = {"no", "010", "22:22", ".inf", "2027-01-01"}
+BOOLEANS = {"true", "false", "no"}
+#: The scalars that an import may refuse although a library accepts them, because their text means something else as a key.
+REFUSABLE = {
+    int: {*BOOLEANS, "1e3", "22:22"},
+    int | None: {*BOOLEANS, "1e3", "22:22"},
+    float: {*BOOLEANS, "22:22", ".inf"},
+    bool | str: {"0", "no"},
+    int | str: {*BOOLEANS, "0", "5", "1e3", "0x10"},
+    Any: {scalar for scalars in SCALARS.values() for scalar in scalars} - {'""', '" "', '"a"', '"5"', "''", "a"},
+}
 
 
 def model_with(annotation, library):
@@ -82,16 +91,22 @@ def model_with(annotation, library):
 @pytest.mark.parametrize("library", ["msgspec", "pydantic"])
 @pytest.mark.parametrize("kind", SCALARS)
 @pytest.mark.parametrize("annotation", ANNOTATIONS, ids=str)
-def test_each_scalar_gives_the_same_field_or_a_message(annotation, kind, library):
+def test_each_scalar_gives_the_same_field_or_is_refused(annotation, kind, library):
     model = model_with(annotation, library)
     for scalar in SCALARS[kind]:
         text = FORMS[kind][0] % scalar
         expected = from_file(model, kind, text)
-        found, messages = from_store(model, kind, text, IMPORTS[0])
-        if expected is not None:
-            assert is_same(found, expected) or "p/field" in messages or "line 1" in messages, text
-        elif (kind, scalar) in NULLS:  # Otherwise, a mirror reads more spellings than the libraries do.
-            assert "p/field" in messages, text
+        found, outcome = from_store(model, kind, text, IMPORTS[0])
+        if expected is None:
+            if (kind, scalar) in NULLS:  # Otherwise, a mirror reads more spellings than the libraries do.
+                assert "'p/field'" in " ".join(outcome.errors), text
+        elif outcome.exit_code:
+            assert scalar in REFUSABLE.get(annotation, ()), text
+            assert "'p/field" in " ".join(outcome.errors), text
+        elif not is_same(found, expected):
+            # A file with only strings may be an export, which must not be refused.
+            assert (kind == "yaml" and scalar in OF_OLD_YAML) or scalar in ('"null"', '"false"'), text
+            assert "'p/field'" in outcome.messages or "line 1" in outcome.messages, text
 
 
 @pytest.mark.parametrize("library", ["msgspec", "pydantic"])
@@ -102,7 +117,8 @@ def test_each_scalar_in_a_table_without_types_arrives_as_it_is(annotation, kind,
     for scalar in SCALARS[kind]:
         text = FORMS[kind][1] % scalar
         for imports in IMPORTS:
-            found, messages = from_store(model, kind, text, imports)
+            found, outcome = from_store(model, kind, text, imports)
+            messages = outcome.messages
             if scalar in ONLY_TEXT:
                 assert "p/field" in messages or "line 2" in messages, text
             else:
@@ -114,7 +130,8 @@ def test_each_scalar_in_a_table_without_types_arrives_as_it_is(annotation, kind,
 @pytest.mark.parametrize("annotation", ANNOTATIONS, ids=str)
 def test_without_a_model_null_gives_the_same_field_or_a_message(annotation, kind, scalar):
     model, text = model_with(annotation, "pydantic"), FORMS[kind][0] % scalar
-    found, messages = from_store(model, kind, text, [()])
+    found, outcome = from_store(model, kind, text, [()])
+    messages = outcome.messages
     is_named = "'field'" in messages and (kind != "yaml" or "line 1" in messages)
     assert isinstance(found, InvalidSettings) or is_same(found, from_file(model, kind, text)) or is_named
 

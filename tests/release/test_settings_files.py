@@ -3,25 +3,19 @@
 from importlib.util import find_spec
 
 import pytest
-from hypothesis import event, given, seed, settings
+from hypothesis import given, settings
 
 from tests.support.requirements import require
 
 require("pydantic_settings", find_spec("pydantic_settings"), 'pip install -e ".[integration]"')
 
-from tests.support.drawn_settings import check_overrides, files, judge, overridden_documents  # noqa: E402
+from tests.support.drawn_settings import check_files, check_overrides, overridden_documents  # noqa: E402
 
 
 @pytest.mark.timeout(1500)
 @pytest.mark.parametrize("number", range(10))
 def test_a_file_gives_the_same_instance_or_a_message(number):
-    @seed(number)
-    @settings(max_examples=2000)
-    @given(files())
-    def check(file):
-        event(judge(*file))
-
-    check()
+    check_files(2000, number)
 
 
 @pytest.mark.timeout(1500)

@@ -7,9 +7,9 @@ The judge does not know which names a model reads. It tries each name that the m
 import dataclasses
 import inspect
 import json
-import re
 import sys
 import warnings
+from collections import Counter
 from contextlib import suppress
 from copy import deepcopy
 from datetime import timedelta
@@ -21,7 +21,7 @@ from unittest import mock
 
 import msgspec
 import pydantic
-from hypothesis import reject
+from hypothesis import HealthCheck, given, reject, seed, settings
 from hypothesis import strategies as st
 from pydantic.alias_generators import to_camel, to_pascal
 from pydantic_settings import BaseSettings
@@ -29,12 +29,14 @@ from pydantic_settings import BaseSettings
 from hraft import InvalidSettings
 from hraft.cli.store.key_files.formats import read_keys
 from hraft.client.mirrors.settings import SettingsReader
+from tests.support.drawn_settings import may_be_export
 from tests.support.mirrored_store import PREFIX, WITH_MODEL, MirroredStore
 
 T = TypeVar("T")
 BOTH = (True, False)
 ATTRIBUTES = ("host", "page_size", "db")
 _STORED_SHARE = 0.1
+_UNKNOWN = "unheard"
 _numbers = count()
 _MODULE = sys.modules.setdefault("drawn_classes", ModuleType("drawn_classes"))
 
@@ -107,8 +109,6 @@ class Kind(NamedTuple):
     #: The kind of each attribute, for each model of a union.
     members: tuple = ()
     is_mapping: bool = False
-    #: Whether the model, or a model of the union, has `extra="allow"`.
-    allows_extra: bool = False
 
 
 SCALARS = (
@@ -179,9 +179,7 @@ def _kind(draw, is_pydantic, depth):
         union = one.annotation | two.annotation
         if is_tagged and is_pydantic and draw(st.booleans()):
             union = Annotated[union, pydantic.Field(discriminator="type")]
-        return Kind(
-            union | None, lambda: None, members=one.members + two.members, allows_extra=one.allows_extra or two.allows_extra
-        )
+        return Kind(union | None, lambda: None, members=one.members + two.members)
     model = _model(draw, is_pydantic, depth - 1)
     if form == "mapping":
         return Kind(dict[str, model.annotation], dict, members=model.members, is_mapping=True)
@@ -224,7 +222,7 @@ def _model(draw, is_pydantic, depth, tag=None, is_top=False):
     if "inherited" in shape:
         model = _define(form, is_pydantic, (model,), {}, {}, options, tag)
     member = {**kinds, **({"type": tag} if tag else {})}
-    return Kind(model, lambda: None, members=(member,), allows_extra=options.get("extra") == "allow")
+    return Kind(model, lambda: None, members=(member,))
 
 
 def _define(form, is_pydantic, bases, fields, namespace, options, tag):
@@ -336,56 +334,6 @@ def _contains(value, text):
     return _contains(fields | getattr(value, "__dict__", {}) | (getattr(value, "model_extra", None) or {}), text)
 
 
-def _without_unheard(document):
-    if not isinstance(document, dict):
-        return document
-    return {name: _without_unheard(value) for name, value in document.items() if name != "unheard"}
-
-
-def _names_unheard(log, document, folder=PREFIX):
-    """Return whether the log names the unknown key. A mirror names a folder instead if it ignores all keys in that folder."""
-    if not isinstance(document, dict) or "unheard" not in json.dumps(document):
-        return False
-    if "unheard'" in log or f"the folder {folder!r}" in log or f"passes {folder[:-1]!r} to a union" in log:
-        return True
-    return any(_names_unheard(log, value, f"{folder}{name}/") for name, value in document.items())
-
-
-def _untagged_unions_along(kind, path):
-    """Yield each outermost union without a tag that lies above this path, with the rest of the path."""
-    if kind.is_mapping:
-        yield from _untagged_unions_along(kind._replace(is_mapping=False), path[1:])
-    elif len(kind.members) > 1 and "type" not in kind.members[0]:
-        yield kind, path
-    else:
-        for inner, rest in _fields_along(kind, path):
-            yield from _untagged_unions_along(inner, rest)
-
-
-def _is_claimed_by_union(kind, path):
-    """Return whether a union without a tag lies above this path, and one of its models could take an unknown name there.
-
-    Only a model with `extra="allow"` or a mapping can take an unknown name. The result depends on the drawn model alone.
-    """
-    return any(_takes_unknown_name(union, rest) for union, rest in _untagged_unions_along(kind, path))
-
-
-def _takes_unknown_name(kind, path):
-    """Return whether a mapping or a model with `extra="allow"` lies on this path."""
-    if kind.is_mapping or kind.allows_extra or kind.annotation == dict[str, int]:
-        return True
-    return any(_takes_unknown_name(inner, rest) for inner, rest in _fields_along(kind, path))
-
-
-def _fields_along(kind, path):
-    """Yield the kind of each field that a path can begin with, and the rest of the path."""
-    for member in kind.members:
-        for attribute, inner in member.items():
-            for names in _names(attribute):
-                if isinstance(inner, Kind) and path[: len(names)] == names:
-                    yield inner, path[len(names) :]
-
-
 def _mirrored(model, document):
     """Write the keys of a document in a random order. Return the value or the error of a new mirror, and its log.
 
@@ -419,84 +367,90 @@ def _imported(model, document):
         return None if outcome.exit_code else _shown(store.new_value(model)), outcome.messages
 
 
-def judge(kind, is_pydantic):
-    """Set each field in turn. Return how many keys changed the mirror rightly, and how many were named in a message."""
-    model, results = kind.annotation, {}
+class _Library:
+    """Converts documents with the library of a model. A result is what `_shown` returns, or None after a refusal."""
 
-    def of_library(document):
-        if (text := json.dumps(document)) not in results:
-            try:
-                if not is_pydantic:
-                    made = msgspec.convert(document, model, strict=False)
-                elif issubclass(model, pydantic.BaseModel):
-                    made = model(**deepcopy(document))
-                else:
-                    made = model.__pydantic_validator__.validate_python(deepcopy(document))
-                results[text] = _shown(made)
-            except Exception as error:
-                results[text] = str(error)
-        return results[text]
+    def __init__(self, model, is_pydantic):
+        self.model, self._is_pydantic = model, is_pydantic
+        self._results = {}
 
-    def of_mirror(document):
-        """Return the value, and the messages. Only the check of an import knows whether `true` was a string."""
-        found, log = _mirrored(model, document)
+    def result(self, document):
+        if (text := json.dumps(document)) not in self._results:
+            self._results[text] = None
+            with suppress(Exception):
+                self._results[text] = _shown(self._convert(deepcopy(document)))
+        return self._results[text]
+
+    def _convert(self, document):
+        if not self._is_pydantic:
+            return msgspec.convert(document, self.model, strict=False)
+        if issubclass(self.model, pydantic.BaseModel):
+            return self.model(**document)
+        return self.model.__pydantic_validator__.validate_python(document)
+
+    def gives(self, document, found):
+        """Return whether a value is right for a document."""
         if isinstance(found, InvalidSettings):
-            return None, str(found)
-        if "unheard" in json.dumps(document) and not _names_unheard(log, document) and not _contains(found, "unheard"):
-            # The library also reads a name if that makes it choose another model of a union.
-            is_read = of_library(_without_unheard(document)) != of_library(document) == _shown(found)
-            assert is_read, f"an unknown key in {document} is neither read nor logged: {found!r}, {log}"
-        if _shown(found) == of_library(document):
-            return _shown(found), ""
+            return False
+        if _shown(found) == self.result(document):
+            return True
         with suppress(Exception):  # Keys are text, so a mirror is never strict. That can change the model of a union.
-            if _shown(found) == _shown(model.__pydantic_validator__.validate_python(deepcopy(document), strict=False)):
-                return of_library(document), ""
-        imported, messages = _imported(model, document)
-        if imported == of_library(document):  # The import has stored a table as JSON.
-            return imported, ""
-        return _shown(found), f"{log} {messages}".strip()
+            return _shown(found) == _shown(self.model.__pydantic_validator__.validate_python(deepcopy(document), strict=False))
+        return False
 
-    same_count = named_count = 0
+
+def _check_unknown_key(library, document, folder):
+    """Check that a key without a field changes nothing, even for a model that forbids it, unless the library reads it."""
+    more = _merged(document, _nested((*folder, _UNKNOWN), "of"))
+    found, log = _mirrored(library.model, more)
+    assert library.gives(document, found) or library.gives(more, found), f"the unknown key in {more} gives {_shown(found)}"
+    is_logged = _UNKNOWN in log or "the folder" in log
+    is_read = library.result(more) != library.result(document) or _contains(found, _UNKNOWN)
+    assert is_logged or is_read, f"the unknown key in {more} is neither read nor logged"
+
+
+def _check_import(library, before, document, place):
+    """Check a document whose plain keys give another value. It differs from `before` at `place`.
+
+    Return "same" or "named".
+    """
+    found, messages = _imported(library.model, document)
+    if found == library.result(document):  # The import has stored a table as JSON.
+        return "same"
+    assert found is None or may_be_export(document), f"{document} gives another value after an import: {messages}"
+    if f"'{PREFIX}{'/'.join(place)}" not in messages:  # The rest of the document must then be the cause.
+        assert _imported(library.model, before)[1], f"{document} gives another value, and no message names {place}: {messages}"
+    return "named"
+
+
+def judge(kind, is_pydantic):
+    """Set each field in turn. Count the keys that give the "same" value as the library, and the others, which are "named"."""
+    library, outcomes = _Library(kind.annotation, is_pydantic), Counter()
     with mock.patch.dict("os.environ", {}, clear=True), warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        for before, after, place in _documents(kind, lambda one, other: of_library(one) != of_library(other)):
-            expected = of_library(after)
-            if isinstance(expected, str) or expected == of_library(before):
+        for before, after, place in _documents(kind, lambda one, other: library.result(one) != library.result(other)):
+            if library.result(after) in (None, library.result(before)):
                 continue
-            found, message = of_mirror(after)
-            if found == expected:
-                same_count += 1
-                # A key that no model reads changes nothing, even for a model that forbids it.
-                more = _merged(after, _nested((*place[:-1], "unheard"), "of"))
-                other, message = of_mirror(more)
-                if other == expected:
-                    continue
-                # The message lists only the first five keys of the error.
-                is_blamed = other is None and "unheard" in f"{message} {getattr(_mirrored(model, more)[0], 'keys', ())}"
-                refusal = of_library(more)
-                if is_blamed and isinstance(refusal, str) and not set(place[:-1]) <= set(re.split(r"[.\n]", refusal)):
-                    continue  # The library refuses it under another name of its table, so only an error can name it.
-                is_refused_below_old_name = other is None and isinstance(refusal, str) and "old_" in "".join(place[:-1])
-                if is_refused_below_old_name and (place[0] == "outer" or any(_untagged_unions_along(kind, place[:-1]))):
-                    continue  # A documented limit: the mirror and the library both refuse, but the error can name another key.
-                if other is not None and "unheard' to a union" in message:
-                    continue  # The unknown key fits another model of a union, and the mirror warns of the consequence.
-                names_that_field = f"'{PREFIX}{place[0]}".lower() in message.lower()
-                if other is None and names_that_field and _is_claimed_by_union(kind, place[:-1]):
-                    continue  # A documented limit: the unknown key selects another model of a union, and the keys are rejected.
-                if other is not None and f"'{PREFIX}{'/'.join(place)}'" in message:
-                    continue  # The models of a union read its text differently, and the check says so.
-                if other is not None and other == _shown(_mirrored(model, after)[0]):
-                    continue  # Only `import --model` gives the expected value, and it refuses the unknown key.
-                assert other == of_library(more), f"an unknown key beside {after} gives {other or message}"
+            if library.gives(after, _mirrored(library.model, after)[0]):
+                outcomes["same"] += 1
+                _check_unknown_key(library, after, place[:-1])
             else:
-                named_count += 1
-                is_named = f"'{PREFIX}{'/'.join(place)}" in message
-                # If the chosen model of a union drops a whole table, one warning names that table and not each of its keys.
-                tables = ("/".join(place[:length]) for length in range(1, len(place)))
-                mirror_log = _mirrored(model, after)[1]
-                is_named |= any(f"passes '{PREFIX}{table}' to a union" in mirror_log for table in tables)
-                # The import has stored nothing, because the rest of the document has a name that the model does not read.
-                is_named |= "UnknownKey" in message and f"'{PREFIX}{'/'.join(place)}': the model has no" not in message
-                assert is_named or of_mirror(before)[1], f"{after} gives\n{found}\nand not\n{expected}\n{message}"
-    return same_count, named_count
+                outcomes[_check_import(library, before, after, place)] += 1
+    return outcomes
+
+
+def check_models(models_count, number=None):
+    """Check this many models, which are drawn with the seed `number`. Return the counts of `judge` for all of them."""
+    outcomes = Counter()
+
+    @settings(max_examples=models_count, suppress_health_check=list(HealthCheck))
+    @given(models())
+    def check(model):
+        outcomes.update(judge(*model))
+
+    if number is not None:
+        check = seed(number)(check)
+    check()
+    assert models_count < outcomes["same"]
+    assert outcomes["named"] < outcomes["same"] / 10  # A message must remain the exception.
+    return outcomes
