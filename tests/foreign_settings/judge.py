@@ -140,7 +140,7 @@ class Judge:
                 (self.announced if outcome.exit_code else self.silent).append(f"{text}: {result}")
                 return "invalid"
             self._check_running_mirror(store, document)
-        paths = self._deviations(facts(result), document, self._by_library(document))
+        paths, _ = self._documented_deviations(facts(result), document, self._by_library(document))
         if outcome.exit_code:
             # The library ignores a name that has lost against another name of its field, and the import reports that key.
             is_unread = any(error.startswith("UnknownKey") for error in outcome.errors)
@@ -213,6 +213,13 @@ class Judge:
         paths = differing(found, expected)
         return paths and paths - differing(expected, self._by_library(document))
 
+    def _documented_deviations(self, found, document, expected):
+        """Like `_deviations`, but keys may keep the other fields of a default instance. Also return the facts that apply."""
+        paths = self._deviations(found, document, expected)
+        if paths and (documented := self._by_library(completed := with_default_arguments(self._model, document))):
+            return self._deviations(found, completed, documented), documented
+        return paths, expected
+
     def _is_change(self, place, document, expected):
         """Return whether a document gives something else than it does without its new value."""
         for other in (self._start, place.surroundings):
@@ -239,9 +246,7 @@ class Judge:
             self.refused.append(f"{path} = {value!r}: {result}")
             return
         found = facts(result)
-        paths = self._deviations(found, document, expected)
-        if paths and (documented := self._by_library(completed := with_default_arguments(self._model, document))):
-            paths, expected = self._deviations(found, completed, documented), documented
+        paths, expected = self._documented_deviations(found, document, expected)
         if not paths:
             return
         where = min(paths, key=lambda each: (len(each), str(each)))
