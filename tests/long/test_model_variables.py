@@ -3,16 +3,15 @@
 import os
 import re
 import sys
-from collections import Counter
+from datetime import timedelta
 from importlib.util import find_spec
 from itertools import chain, repeat
 from pathlib import Path
-from random import Random
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from pydantic import Field, create_model
+from pydantic import Field, SecretStr, create_model
 
 from hraft.client.mirrors.settings import SettingsReader
 from tests.cli.cli_doubles import run
@@ -23,7 +22,7 @@ require("pydantic_settings", find_spec("pydantic_settings"), 'pip install -e ".[
 
 from pydantic_settings import BaseSettings, EnvSettingsSource, TomlConfigSettingsSource  # noqa: E402
 
-from tests.support.drawn_variables import FIELDS, Cache, Db, judge  # noqa: E402
+from tests.support.drawn_variables import FIELDS, Cache, Db, check_files  # noqa: E402
 
 
 @pytest.fixture(autouse=True)
@@ -63,9 +62,7 @@ def mirrored(node, model):
 
 
 def test_a_file_gives_the_same_instance_or_a_message_with_the_line():
-    rare = (1528, 3073, 4768)  # These set a field with an alias by its name.
-    outcomes = Counter(judge(Random(seed)) for seed in (*range(300), *rare))
-    assert outcomes["equal"] == max(outcomes.values())
+    check_files(300)
 
 
 @pytest.mark.parametrize(
@@ -77,7 +74,6 @@ def test_a_file_gives_the_same_instance_or_a_message_with_the_line():
         ({"case_sensitive": True, "env_nested_delimiter": "__"}, "headers__X_Team=a", False),
         ({"env_nested_delimiter": "_"}, "DB_HOST=a", False),
         ({"extra": "ignore"}, "CACHE_SIZE=4", False),
-        ({"env_parse_enums": True}, "LEVEL=HIGH", False),
         ({"extra": "ignore"}, "STACK_NAME=a\nPORT=1", True),
         ({}, "DSN=a\nLINK=b", True),
     ],
@@ -95,17 +91,35 @@ def test_the_options_of_the_model_apply(node, options, text, has_warning):
         ({}, "DB__HOST=a", "db/host"),
         ({"case_sensitive": True}, "PORT=1", "port"),
         ({"env_prefix": "SHOP_"}, "DB__HOST=a", "db/host"),
-        ({}, "PAUSE=90s", "pause"),
-        ({}, "PROXY=null", "proxy"),
-        ({}, "NAME=", "name"),
-        ({}, "NAME=${SECRET_KEY:-a}", "name"),
-        ({}, "SECRET_KEY=changethis", "SECRET_KEY"),
-        ({"env_nested_delimiter": "__"}, "REPLICA__HOST=a", "replica/host"),
     ],
 )
-def test_a_rule_of_the_manual_stays_with_a_warning(node, options, text, key):
+def test_a_line_that_pydantic_would_not_read_is_matched_by_its_name_with_a_warning(node, options, text, key):
     assert "warning: prod.env: line 1: " in imports(node, settings(**options), text).stderr
     assert [f"p/{key}"] == list(node.values("p/"))
+
+
+@pytest.mark.parametrize(
+    ("text", "field", "expected"),
+    [
+        ("PAUSE=90s", "pause", timedelta(seconds=90)),
+        ("PROXY=null", "proxy", None),
+        ("NAME=", "name", ""),
+        ("NAME='${SECRET_KEY}'", "name", "${SECRET_KEY}"),
+        ("SECRET_KEY=changethis", "SECRET_KEY", SecretStr("changethis")),
+        ("REPLICA__HOST=a", "replica", Db(host="a", pool_size=9)),
+    ],
+)
+def test_the_value_of_a_line_follows_the_rules_of_keys(node, text, field, expected):
+    model = settings(env_nested_delimiter="__")
+    assert 0 == imports(node, model, text).exit_code
+    assert expected == getattr(mirrored(node, model), field)
+
+
+@pytest.mark.parametrize(("options", "text"), [({"env_parse_enums": True}, "LEVEL=HIGH"), ({}, 'DB={"HOST": "a"}')])
+def test_a_value_that_only_pydantic_settings_can_parse_is_refused(node, options, text):
+    result = imports(node, settings(**options), text)
+    assert 2 == result.exit_code
+    assert f"'p/{text.partition('=')[0].lower()}" in result.stderr
 
 
 @pytest.mark.parametrize(("extra", "code"), [("forbid", 2), ("ignore", 0)])
@@ -127,8 +141,9 @@ def test_an_empty_key_in_the_store_for_a_placeholder_gets_a_warning(node):
 def test_a_line_that_is_left_out_does_not_prune_its_key(node, text, code):
     node.set({"p/port": "9"})
     result = imports(node, settings(env_prefix="SHOP_", extra="ignore", env_ignore_empty=True), text, "--prune")
-    assert re.search("line 1: .*'port'", result.stderr)
-    assert (code, "9") == (result.exit_code, node.values("p/")["p/port"])
+    assert code == result.exit_code
+    assert code == 0 or re.search("line 1.*port'", result.stderr)
+    assert "9" == node.values("p/")["p/port"]
 
 
 def test_a_source_that_loads_in_its_own_way_gets_a_warning(node):
@@ -172,13 +187,15 @@ def test_the_model_does_not_get_the_arguments_of_the_command(node, monkeypatch):
     assert 0 == imports(node, settings(cli_parse_args=True), "PORT=1").exit_code
 
 
-def test_a_model_that_takes_no_keys_gets_a_warning(node):
+def test_a_model_that_takes_no_keys_is_refused(node):
     class Settings(settings()):
         @classmethod
         def settings_customise_sources(cls, settings_cls, **sources):
             return (sources["env_settings"],)
 
-    assert "ignores all keys" in imports(node, Settings, "PORT=1").stderr
+    result = imports(node, Settings, "PORT=1")
+    assert 2 == result.exit_code
+    assert "ignores all keys" in result.stderr
 
 
 @pytest.mark.parametrize("name", ["token", "secret_key"], ids=["env_file", "environment"])
@@ -188,10 +205,8 @@ def test_a_local_value_does_not_hide_that_a_required_key_is_pruned(node, name):
 
     Path(".env").write_text("TOKEN=local")
     node.set({f"p/{name}": "a"})
-    [warning, _] = imports(
-        node, create_model("Settings", __base__=Base, **{name: (str, ...)}), "PORT=2", "--prune"
-    ).stderr.splitlines()
-    assert f"'p/{name}'" in warning
+    result = imports(node, create_model("Settings", __base__=Base, **{name: (str, ...)}), "PORT=2", "--prune")
+    assert f"'p/{name}'" in result.stderr
 
 
 # --- mirrors ----------------------------------------------------------------------------------------

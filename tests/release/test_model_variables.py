@@ -1,8 +1,6 @@
 """Many more of the examples in tests/long/test_model_variables.py."""
 
-from collections import Counter
 from importlib.util import find_spec
-from random import Random
 
 import pytest
 
@@ -10,11 +8,10 @@ from tests.support.requirements import require
 
 require("pydantic_settings", find_spec("pydantic_settings"), 'pip install -e ".[integration]"')
 
-from tests.support.drawn_variables import judge  # noqa: E402
+from tests.support.drawn_variables import check_files  # noqa: E402
 
 
 @pytest.mark.timeout(1500)
 def test_a_file_gives_the_same_instance_or_a_message_with_the_line(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    outcomes = Counter(judge(Random(seed)) for seed in range(10_000))
-    assert outcomes["equal"] == max(outcomes.values())
+    check_files(10_000)
