@@ -29,7 +29,6 @@ from pydantic_settings import BaseSettings
 from hraft import InvalidSettings
 from hraft.cli.store.key_files.formats import read_keys
 from hraft.client.mirrors.settings import SettingsReader
-from tests.support.drawn_settings import may_be_export
 from tests.support.mirrored_store import PREFIX, WITH_MODEL, MirroredStore
 
 T = TypeVar("T")
@@ -79,6 +78,7 @@ VALUES = {
     "pattern": (".*",),
     "examples": ([],),
     "schema_generator": (None,),
+    "experimental_defer_build_mode": (("model",),),
     **dict.fromkeys(("ser_json_timedelta", "ser_json_temporal"), ("iso8601",)),
     **dict.fromkeys(("ser_json_bytes", "val_json_bytes"), ("utf8", "base64")),
     "val_temporal_unit": ("seconds", "milliseconds"),
@@ -407,6 +407,13 @@ def _check_unknown_key(library, document, folder):
     is_logged = _UNKNOWN in log or "the folder" in log
     is_read = library.result(more) != library.result(document) or _contains(found, _UNKNOWN)
     assert is_logged or is_read, f"the unknown key in {more} is neither read nor logged"
+
+
+def may_be_export(document):
+    """Return whether a document has only strings. Such a file must be imported, even if a key then gives another value."""
+    if isinstance(document, dict):
+        return all(map(may_be_export, document.values()))
+    return isinstance(document, str)
 
 
 def _check_import(library, before, document, place):
