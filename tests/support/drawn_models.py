@@ -424,7 +424,9 @@ def _check_import(library, before, document, place):
     found, messages = _imported(library.model, document)
     if found == library.result(document):  # The import has stored a table as JSON.
         return "same"
-    assert found is None or may_be_export(document), f"{document} gives another value after an import: {messages}"
+    # The library rejects a number for a `str`, and may then choose another model of a union. The key is valid text.
+    is_allowed = found is None or may_be_export(document) or "are read as text" in messages
+    assert is_allowed, f"{document} gives another value after an import: {messages}"
     if f"'{PREFIX}{'/'.join(place)}" not in messages:  # The rest of the document must then be the cause.
         assert _imported(library.model, before)[1], f"{document} gives another value, and no message names {place}: {messages}"
     return "named"

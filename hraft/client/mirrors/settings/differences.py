@@ -17,6 +17,8 @@ _DEPTH = 12
 
 def differences(one: Any, other: Any, path: Path = ()) -> set[Path]:
     """Return the paths at which two values differ. Objects are compared by their attributes, because many have no `__eq__`."""
+    if type(one) is not type(other):  # `==` would take 7 for 7.0, and 1 for True.
+        return {path}
     is_equal = False
     with suppress(Exception):  # The `__eq__` of an application's class may raise.
         is_equal = is_same(one, other)
@@ -25,7 +27,7 @@ def differences(one: Any, other: Any, path: Path = ()) -> set[Path]:
     if is_equal and not may_hold_models:
         return set()
     mine, theirs = _parts(one), _parts(other)
-    if type(one) is not type(other) or not mine or len(path) > _DEPTH:
+    if not mine or len(path) > _DEPTH:
         return set() if is_equal else {path}
     paths = set()
     for name in {*mine, *theirs}:

@@ -24,13 +24,15 @@ def choose_member(shape: Shape, values: Values, given: dict[str, object], defaul
     if len(shape.tables) == 1:
         return shape.table(), given
     members = [shape.table(kind) for kind in shape.tables]
-    for member in members:
-        if _has_tag_of(member, values, given):
-            if any(_has_tag_of(other, {}, given) for other in members) and not _has_tag_of(member, {}, given):
-                return member, {}  # The keys have the tag of another model than the JSON.
-            return member, given
+    matching = [member for member in members if _has_tag_of(member, values, given)]
+    # If several members match, the value belongs to an ordinary field that they share.
+    if len(matching) == 1:
+        [member] = matching
+        if any(_has_tag_of(other, {}, given) for other in members) and not _has_tag_of(member, {}, given):
+            return member, {}  # The keys have the tag of another model than the JSON.
+        return member, given
     field_names = {key.partition("/")[0] for key in values} & shape.table().slots.keys()
-    for member in members:
+    for member in matching or members:
         if class_of(member.model) is type(default) and field_names <= member.slots.keys():
             return member, given
     return shape.table(), given
@@ -49,16 +51,21 @@ def _has_tag_of(member: Table, values: Values, given: Mapping[str, object]) -> b
 
 
 def dropped_keys(document: Document) -> list[Mismatch]:
-    """Return the errors that pydantic hides: if a model of a union rejects a value, it takes a model without that field."""
+    """Return the errors that pydantic hides: if a model of a union rejects a value, it takes a model without that field.
+
+    An extra value counts as unknown if the chosen model doesn't allow extra values, although another model of the union does.
+    """
     dropped = set()
-    for folder, shape, content in document.unions:
+    for folder, shape, table, content in document.unions:
         try:
             chosen: Any = type(by_pydantic(Union[tuple(shape.tables)], content))  # noqa: UP007
         except Exception:  # The union may be valid only with a validator or the environment of an outer model.
             continue
         if is_model(chosen) and pydantic_config(chosen).get("extra") != "allow":
             kept = {name for field in fields_of(chosen) for name in field.names}
-            dropped |= {folder + name for name in content if name in shape.table().slots and name not in kept}
+            dropped |= {folder + name for name in content if name in table.slots and name not in kept}
+            if table.has_extras:
+                document.unknown |= {folder + name for name in content if name not in table.slots}
     # A duration in a dropped table may be the cause. Its error lets the next attempt parse it.
     durations = [key for key in document.unparsed if any(folder[:-1] in dropped for folder in folders_of(key))]
     return [Mismatch(key, _IS_DROPPED) for key in sorted(dropped.union(durations))]

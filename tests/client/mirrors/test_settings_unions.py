@@ -1,0 +1,75 @@
+"""Which model of a union a mirror builds."""
+
+from typing import Generic, Literal, TypeVar
+
+import msgspec
+import pytest
+from pydantic import AliasPath, BaseModel, Field, create_model
+
+from hraft import InvalidSettings
+from hraft.client.mirrors.settings import SettingsReader
+
+T = TypeVar("T")
+Mode = Literal["ro", "rw"]
+
+
+class Disk(BaseModel):
+    kind: Literal["disk"] = "disk"
+    path: str = "/"
+    mode: Mode = "rw"
+
+
+class Bucket(BaseModel):
+    kind: Literal["bucket"] = "bucket"
+    name: str = ""
+    mode: Mode = "rw"
+
+
+class DiskStruct(msgspec.Struct, Generic[T], tag=True):
+    size: T | None = None
+    mode: Mode = "rw"
+
+
+class BucketStruct(msgspec.Struct, tag=True, frozen=True):
+    name: str = ""
+    mode: Mode = "rw"
+
+
+class StructSettings(msgspec.Struct):
+    storage: DiskStruct[int] | BucketStruct = BucketStruct("mine")
+
+
+def reader_of(annotation, default):
+    return SettingsReader(create_model("Settings", storage=(annotation, default)), "")
+
+
+@pytest.mark.parametrize("default", [Field(discriminator="kind"), Bucket()])
+def test_the_tag_switches_the_model_although_a_key_of_the_other_is_left(default):
+    reader = reader_of(Disk | Bucket, default)
+    assert Disk() == reader.read({"storage/kind": b"disk", "storage/name": b"old"}, []).storage
+    assert "ignores 'storage/name'" in reader.warnings[0]
+
+
+def test_a_shared_field_with_choices_is_no_tag():
+    keys = {"storage/mode": b"ro"}
+    assert Bucket(name="mine", mode="ro") == reader_of(Disk | Bucket, Bucket(name="mine")).read(keys, []).storage
+    assert BucketStruct("mine", "ro") == SettingsReader(StructSettings, "").read(keys, []).storage
+
+
+def test_a_generic_struct_needs_its_tag_to_replace_the_default():
+    error = SettingsReader(StructSettings, "").read({"storage/size": b"5"}, [])
+    assert isinstance(error, InvalidSettings)
+    assert ("storage/type",) == error.keys
+
+
+def test_an_alias_path_is_read_in_a_union_without_a_tag():
+    remote = create_model("Remote", host=(str, Field("default", validation_alias=AliasPath("server", "host"))))
+    local = create_model("Local", path=(str, ...))
+    assert "a" == reader_of(local | remote, ...).read({"storage/server/host": b"a"}, []).storage.host
+
+
+def test_an_extra_value_is_logged_if_only_the_other_model_would_keep_it():
+    with_extras = create_model("WithExtras", __config__={"extra": "allow"}, size=(int, ...))
+    reader = reader_of(with_extras | create_model("Plain", path=(str, "/")), ...)
+    assert "a" == reader.read({"storage/path": b"a", "storage/typo": b"b"}, []).storage.path
+    assert "ignores 'storage/typo'" in reader.warnings[0]
