@@ -132,7 +132,7 @@ def test_a_misspelled_variable_is_named(node, extra, code):
 
 def test_an_empty_key_in_the_store_for_a_placeholder_gets_a_warning(node):
     node.set({"p/SECRET_KEY": ""})
-    assert "line 2" in imports(node, settings(env_ignore_empty=True), "PORT=1\nSECRET_KEY=").stderr
+    assert "'p/SECRET_KEY' is empty" in imports(node, settings(env_ignore_empty=True), "PORT=1\nSECRET_KEY=").stderr
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,7 @@ def test_a_source_that_loads_in_its_own_way_gets_a_warning(node):
         def settings_customise_sources(cls, settings_cls, **given):
             return given["init_settings"], Decrypting(cls)
 
-    assert "line 1: 'NAME' is taken as it is written" in imports(node, Settings, "NAME=enc:a").stderr
+    assert "the values are stored as they are written" in imports(node, Settings, "NAME=enc:a").stderr
 
 
 def test_a_source_that_fails_once_resets_no_field():

@@ -42,6 +42,8 @@ class _FileTable(NamedTuple):
     #: How the model reads the table's entries, or None if only a validator turns them into the field's type.
     reading: Table | None
     has_nested_model: bool
+    #: Whether some entries are JSON in the table's own key, because their names cannot be keys. These are read first.
+    is_split: bool
 
     @property
     def is_ordered_dict(self) -> bool:
@@ -69,7 +71,7 @@ class _FileTable(NamedTuple):
     @property
     def is_in_byte_order(self) -> bool:
         names = [value.path[len(self.path)].encode() for value in self.values.values()]
-        return names == sorted(names)
+        return names == sorted(names) and not self.is_split
 
 
 def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, convert: _Convert, warn: Warn) -> dict[bytes, bytes]:
@@ -112,7 +114,8 @@ def _tables_of_file(values: Mapping[bytes, bytes], prefix: bytes, document: Docu
             continue
         if keys_counts[folder] != len(inner):  # The file also sets entries of the table with flat names, such as "a/b".
             continue
-        yield _FileTable(path, inner, shape, document.tables.get(folder), has_nested_model=folder in around_models)
+        is_split = prefix + "/".join(path).encode() in values
+        yield _FileTable(path, inner, shape, document.tables.get(folder), folder in around_models, is_split)
 
 
 def _folder(path: _Path) -> str:
@@ -121,12 +124,15 @@ def _folder(path: _Path) -> str:
 
 def _shape_at(path: _Path, document: Document) -> Shape | None:
     """Return the shape of the field or the entry at `path`, or None if the model has none."""
-    outer = document.tables.get(_folder(path[:-1]))
-    if outer is None:
+    key = "/".join(path)
+    # An `AliasPath` spans several folders, so the enclosing table need not be the parent.
+    folder = next((each for each in folders_of(key) if each in document.tables), None)
+    if folder is None:
         return None
-    if name := outer.declared(path[-1]):
+    outer = document.tables[folder]
+    if name := outer.declared(key.removeprefix(folder)):
         return outer.slots[name].shape
-    return outer.rest
+    return outer.rest if folder == _folder(path[:-1]) else None
 
 
 def _tables_that_differ(values: Mapping[bytes, bytes], prefix: bytes, paths: list[_Path], convert: _Convert) -> list[_Path]:

@@ -5,6 +5,7 @@ import json
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
+from pathlib import Path
 from typing import Annotated, Any, Literal
 
 import pytest
@@ -124,7 +125,6 @@ ACCEPTED = {
     "a number for int | Literal": (with_a(int | Literal["auto"]), "toml", "a = 5", 5),
     "a quoted extra number": (Open, "toml", 'a = "5"', "5"),
     "false for bool | str": (with_a(bool | str), "toml", "a = false", False),
-    "false for bool | str in an export": (with_a(bool | str), "json", '{"a": "false", "size": "5"}', False),
     "days as a duration": (with_a(Days), "toml", 'a = "P30D"', timedelta(days=30)),
     "a duration that pydantic rejects": (with_a(timedelta), "toml", 'a = "5m"', timedelta(minutes=5)),
     "None in TOML": (with_a(int | None), "toml", 'size = 5\na = "null"', None),
@@ -155,6 +155,8 @@ WARNED = {
     "a date in a list without types": (with_a(list[Any]), "toml", "a = [2027-01-01]", "dates and times as text"),
     "a date in a table without types": (with_a(dict[str, Any]), "toml", "a = {b = 2027-01-01, c = 1}", "dates and times as text"),
     "the string null": (with_a(str | None), "toml", 'size = 5\na = "null"', "read as None"),
+    "false for bool | str in an export": (with_a(bool | str), "json", '{"a": "false", "size": "5"}', "read as bool"),
+    "spaces around a path": (with_a(Path), "toml", 'a = " b "', "read without its white space"),
     "a number for a string": (with_a(str), "toml", "a = 1.10", "read as text"),
 }
 
