@@ -427,6 +427,8 @@ def _check_import(library, before, document, place):
     # The library rejects a number for a `str`, and may then choose another model of a union. The key is valid text.
     is_allowed = found is None or may_be_export(document) or "are read as text" in messages
     assert is_allowed, f"{document} gives another value after an import: {messages}"
+    if "would choose a model of the union" in messages:  # This names the key of the other model.
+        place = place[:-1]
     if f"'{PREFIX}{'/'.join(place)}" not in messages:  # The rest of the document must then be the cause.
         assert _imported(library.model, before)[1], f"{document} gives another value, and no message names {place}: {messages}"
     return "named"

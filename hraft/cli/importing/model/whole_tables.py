@@ -29,6 +29,7 @@ _Convert: TypeAlias = Callable[[Mapping[bytes, bytes]], Conversion]
 _TRIALS_COUNT: Final = 200
 #: Matches values such as `1e3`, which are numbers in YAML 1.2, but strings in YAML 1.1, which PyYAML follows.
 _STRING_FOR_PYYAML: Final = re.compile(rb"-?[0-9]+([eE][-+]|(\.[0-9]+)?[eE])[0-9]+")
+_NOT_FINITE: Final = re.compile(rb"-?(inf|infinity|nan)", re.IGNORECASE)
 
 
 class _FileTable(NamedTuple):
@@ -84,6 +85,7 @@ def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, convert: _Co
             continue
         if table.loses_types:
             _warn_of_exponents(table, warn)
+            _warn_of_infinities(table, warn)
             whole.append(table.path)
         elif table.is_ordered_dict or table.has_boolean_beside_text:
             whole.append(table.path)
@@ -161,6 +163,12 @@ def _warn_of_exponents(table: _FileTable, warn: Warn) -> None:
             numbers[key] = value
     if numbers:
         warn(f"these values are stored as numbers: {listed(numbers)}; PyYAML reads them as strings, so put a string in quotes")
+
+
+def _warn_of_infinities(table: _FileTable, warn: Warn) -> None:
+    numbers = {key: value for key, value in table.values.items() if isinstance(value, NonString) and _NOT_FINITE.fullmatch(value)}
+    if numbers:
+        warn(f"JSON has no inf and nan, so these values are stored as strings: {listed(numbers)}")
 
 
 def _warn_of_order(tables: list[_FileTable], whole: Collection[_Path], prefix: bytes, warn: Warn) -> None:
