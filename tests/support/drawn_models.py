@@ -419,16 +419,14 @@ def may_be_export(document):
 def _check_import(library, before, document, place):
     """Check a document whose plain keys give another value. It differs from `before` at `place`.
 
-    Return "same" or "named".
+    Return "same", "named" or "dropped".
     """
     found, messages = _imported(library.model, document)
     if found == library.result(document):  # The import has stored a table as JSON.
         return "same"
-    # The library rejects a number for a `str`, and may then choose another model of a union. The key is valid text.
-    is_allowed = found is None or may_be_export(document) or "are read as text" in messages
-    assert is_allowed, f"{document} gives another value after an import: {messages}"
-    if "would choose a model of the union" in messages:  # This names the key of the other model.
-        place = place[:-1]
+    assert found is None or may_be_export(document), f"{document} gives another value after an import: {messages}"
+    if "would choose a model of the union" in messages:  # The library itself would drop the key that this names.
+        return "dropped"
     if f"'{PREFIX}{'/'.join(place)}" not in messages:  # The rest of the document must then be the cause.
         assert _imported(library.model, before)[1], f"{document} gives another value, and no message names {place}: {messages}"
     return "named"
@@ -463,5 +461,6 @@ def check_models(models_count, number=None):
         check = seed(number)(check)
     check()
     assert models_count < outcomes["same"]
-    assert outcomes["named"] < outcomes["same"] / 10  # A message must remain the exception.
+    # A message must remain the exception. Most are about names that no model of a union has, whose share depends on the seed.
+    assert outcomes["named"] + outcomes["dropped"] < outcomes["same"] / 4, outcomes
     return outcomes

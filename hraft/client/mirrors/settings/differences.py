@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from hraft.client.mirrors.settings.libraries import is_same
+from hraft.client.mirrors.settings.models import is_model
 
 #: The attribute names, mapping keys and list indexes that lead to a value.
 Path = tuple[object, ...]
@@ -23,7 +24,8 @@ def differences(one: Any, other: Any, path: Path = ()) -> set[Path]:
     with suppress(Exception):  # The `__eq__` of an application's class may raise.
         is_equal = is_same(one, other)
     # A key that repeats a default is read, too. Only the `model_fields_set` of a pydantic model shows that, and `==` ignores it.
-    may_hold_models = isinstance(one, dict | list) or hasattr(one, "model_fields_set")
+    # It also ignores the fields of a dataclass that have `compare=False`.
+    may_hold_models = isinstance(one, dict | list) or is_model(type(one))
     if is_equal and not may_hold_models:
         return set()
     mine, theirs = _parts(one), _parts(other)
