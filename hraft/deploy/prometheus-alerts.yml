@@ -4,7 +4,7 @@ groups:
   - name: hraft
     rules:
       - alert: HraftNodeDown
-        expr: up{job=~"hraft.*"} == 0
+        expr: up{job=~"(.*/)?hraft.*"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -12,14 +12,14 @@ groups:
           runbook: docs/errors.md#hraftnodedown
       # A node ends at once if its disk fails. Its counters end with it, and it is back too soon for HraftNodeDown.
       - alert: HraftNodeRestarts
-        expr: changes(process_start_time_seconds{job=~"hraft.*"}[15m]) >= 3
+        expr: changes(process_start_time_seconds{job=~"(.*/)?hraft.*"}[15m]) >= 3
         labels: {severity: warning}
         annotations:
           summary: "cluster {{ $labels.cluster }}: {{ $labels.instance }} has restarted three times or more in 15 minutes"
           runbook: docs/errors.md#hraftnoderestarts
       # Prometheus cannot tell a cluster that is down from a healthy one that rejects its password.
       - alert: HraftClusterUnreachable
-        expr: max by (cluster) (up{job=~"hraft.*"}) == 0
+        expr: max by (cluster) (up{job=~"(.*/)?hraft.*"}) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -177,7 +177,7 @@ groups:
           summary: "cluster {{ $labels.cluster }}: more than 5 % of the requests to {{ $labels.instance }} fail"
           runbook: docs/errors.md#hraftrequestsfail
       - alert: HraftFilesRunOut
-        expr: process_open_fds{job=~"hraft.*"} / process_max_fds{job=~"hraft.*"} > 0.9
+        expr: process_open_fds{job=~"(.*/)?hraft.*"} / process_max_fds{job=~"(.*/)?hraft.*"} > 0.9
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -122,3 +122,19 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: down, severity: critical}
             exp_annotations: *unreachable
+  # A PodMonitor of the Prometheus Operator names its job NAMESPACE/NAME.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="shop/hraft", cluster="down", instance="x0"}', values: 0x30}
+      - {series: 'up{job="shop/web", cluster="other", instance="w0"}', values: 0x30}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: HraftNodeDown
+        exp_alerts:
+          - exp_labels: {cluster: down, severity: warning, job: shop/hraft, instance: x0}
+            exp_annotations: {summary: "cluster down: x0 does not respond", runbook: docs/errors.md#hraftnodedown}
+      - eval_time: 15m
+        alertname: HraftClusterUnreachable
+        exp_alerts:
+          - exp_labels: {cluster: down, severity: critical}
+            exp_annotations: *unreachable

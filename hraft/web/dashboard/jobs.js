@@ -1,94 +1,115 @@
 // The list of jobs. A job's last completed period is the value of the key `JOB/once`, and its lock has the same name.
+//
+// Finding the jobs visits all keys, so a large store is searched only on request. The periods of the listed jobs are always read
+// afresh, and after the locks. A job writes its period before it releases its lock, so a success never looks like a failed run.
 
 import { currentPage, fragmentOf } from './address.js';
 import { byId, cell, countOf, make, say, showRows, timeOf } from './elements.js';
 import { JOB_SUFFIX } from './kinds.js';
-import { beginningOf, holderName, shownKey } from './names.js';
-import { browse } from './requests.js';
+import { holderName, shownKey, visible } from './names.js';
+import { browse, readValues } from './requests.js';
 
 const PAGE_COUNT = 200;
+const PERIOD_CHARACTERS_COUNT = 100;
 const LIMITS = 'A time is the start of the period, not of the run. A failed run leaves no record, so a job that has never succeeded is listed only while it runs.';
+
+// As in `hraft once --show`, any value with a digit counts as a period.
+const isPeriod = (value) => /\d/.test(value);
 
 export class Jobs {
   constructor() {
     this.rows = new Map();
     this.wantedCount = PAGE_COUNT;
-    this.asked = 0;
-    // Both maps have the key `JOB/once`. Each may lack some jobs, unless `hasAllPeriods` or `hasAllHolders` is true.
-    this.periods = new Map();
+    this.searchesCount = 0;
+    this.readsCount = 0;
+    // The result of the last search, or null before the first one has ended.
+    this.found = null;
+    // The state of the search while it takes long, or the reason why it has failed.
+    this.searchNote = '';
+    // The holder of each running job by its key `JOB/once`. Some may be missing unless `hasAllHolders` is true.
     this.holders = new Map();
     byId('to-jobs').addEventListener('click', () => byId('jobs').focus());
-    byId('jobs-refresh').addEventListener('click', () => this.load());
+    byId('jobs-refresh').addEventListener('click', () => this.search());
     byId('jobs-more').addEventListener('click', () => {
       this.wantedCount *= 2;
-      this.load();
+      this.search();
     });
   }
 
-  // Finding the jobs visits all keys, so it is repeated automatically only if it takes one request.
-  refresh(level) {
-    this.level = level;
-    if (!this.isCostly && !this.isLoading) this.load();
-  }
-
-  async load() {
-    const turn = ++this.asked;
-    const shouldContinue = (percentage) => {
-      if (turn !== this.asked) return false;
-      this.isCostly = true;
-      say(byId('jobs-note'), `Searching… ${percentage} %`);
-      return currentPage() === 'locks';
-    };
-    this.isLoading = true;
-    try {
-      const page = await browse(`contains=/once${this.level}`, null, this.wantedCount, shouldContinue);
-      if (turn === this.asked) this.showPeriods(page);
-    } catch (error) {
-      if (turn === this.asked) say(byId('jobs-note'), `The jobs could not be read: ${error.message}.`);
-    }
-    if (turn === this.asked) this.isLoading = false;
-    byId('jobs-refresh').hidden = !this.isCostly;
-  }
-
-  showPeriods({ kvs, next, requestsCount }) {
-    // As in `hraft once --show`, any value with a digit counts as a period.
-    const checkpoints = kvs.filter(({ key, value }) => JOB_SUFFIX.test(key) && /\d/.test(value));
-    this.periods = new Map(checkpoints.map((checkpoint) => [checkpoint.key, beginningOf(checkpoint)]));
-    this.hasAllPeriods = !next;
-    this.isCostly = requestsCount > 1;
-    byId('jobs-more').hidden = !next;
-    const count = `${next ? 'The first ' : ''}${countOf(checkpoints.length, 'job', 'jobs')} with a completed period`;
-    const time = this.isCostly ? `, as of ${timeOf(new Date())}` : '';
-    say(byId('jobs-note'), `${count}${time}.${checkpoints.length ? ` ${LIMITS}` : ''}`);
-    this.show();
-  }
-
-  showHolders(locks, isComplete) {
+  // Update the list for locks that have just been read. `level` is the part of a query that sets the consistency.
+  async refresh(locks, hasAllHolders, level) {
     const jobLocks = locks.filter(({ kind, name }) => kind === 'lock' && JOB_SUFFIX.test(name));
     this.holders = new Map(jobLocks.map(({ name, holder }) => [name, holder]));
-    this.hasAllHolders = isComplete;
-    this.show();
+    this.hasAllHolders = hasAllHolders;
+    this.level = level;
+    if (!this.isCostly && !this.isSearching) this.search();
+    else await this.readPeriods();
   }
 
-  show() {
-    const keys = [...this.periods.keys(), ...this.holders.keys()].sort();
-    this.rows = showRows('job-list', this.rows, keys, (key) => key, () => this.row());
-  }
-
-  row() {
-    const link = make('a');
-    const period = cell('Last completed period');
-    const running = cell('Running now');
-    const update = (key) => {
-      const job = key.replace(JOB_SUFFIX, '');
-      if (this.periods.has(key)) link.href = fragmentOf({ name: { key: `${job}/` } }, { key });
-      else link.removeAttribute('href');
-      say(link, shownKey({ key: job }));
-      if (this.periods.has(key)) say(period, this.periods.get(key));
-      else say(period, this.hasAllPeriods ? 'none' : 'unknown');
-      if (this.holders.has(key)) say(running, holderName(this.holders.get(key)));
-      else say(running, this.hasAllHolders ? 'no' : 'unknown');
+  async search() {
+    const turn = ++this.searchesCount;
+    const shouldContinue = (percentage) => {
+      if (turn !== this.searchesCount) return false;
+      this.isCostly = true;
+      this.searchNote = `Searching… ${percentage} %`;
+      say(byId('jobs-note'), this.searchNote);
+      return currentPage() === 'locks';
     };
-    return { element: make('tr', {}, make('th', { scope: 'row', className: 'mono' }, link), period, running), update };
+    this.isSearching = true;
+    const query = `contains=/once${this.level}`;
+    const { kvs, next, requestsCount, error } = await browse(query, null, this.wantedCount, shouldContinue).catch((error) => ({ error }));
+    if (turn !== this.searchesCount) return;
+    this.isSearching = false;
+    this.searchNote = error ? `The jobs could not be read: ${error.message}.` : '';
+    if (!error) {
+      const keys = kvs.filter(({ key, value }) => JOB_SUFFIX.test(key) && isPeriod(value)).map(({ key }) => key);
+      this.found = { keys, hasMore: Boolean(next), at: new Date() };
+      this.isCostly = requestsCount > 1;
+      byId('jobs-more').hidden = !next;
+    }
+    byId('jobs-refresh').hidden = !this.isCostly;
+    await this.readPeriods();
   }
+
+  async readPeriods() {
+    const turn = ++this.readsCount;
+    const { holders, hasAllHolders } = this;
+    // A job that is listed only because it was running may have completed its first period since.
+    const keys = [...new Set([...(this.found?.keys ?? []), ...holders.keys(), ...this.rows.keys()])].sort();
+    const { values, error } = await readValues(keys, this.level).then((values) => ({ values }), (error) => ({ error }));
+    if (turn !== this.readsCount) return;
+    const jobs = keys.map((key, index) => {
+      const period = isPeriod(values?.[index]) ? values[index] : null;
+      return { key, period, isPeriodKnown: !error, holder: holders.get(key), hasAllHolders };
+    });
+    const listed = jobs.filter(({ period, holder }) => error || period || holder);
+    this.rows = showRows('job-list', this.rows, listed, ({ key }) => key, jobRow);
+    if (error) say(byId('jobs-note'), `The jobs could not be read: ${error.message}.`);
+    else say(byId('jobs-note'), this.searchNote || this.summaryOf(jobs.filter(({ period }) => period).length));
+  }
+
+  summaryOf(completedCount) {
+    if (!this.found) return '';
+    const sentences = [`${this.found.hasMore ? 'The first ' : ''}${countOf(completedCount, 'job', 'jobs')} with a completed period.`];
+    if (this.isCostly) sentences.push(`Jobs that are new since ${timeOf(this.found.at)} may be missing until you refresh.`);
+    if (completedCount) sentences.push(LIMITS);
+    return sentences.join(' ');
+  }
+}
+
+function jobRow() {
+  const link = make('a');
+  const periodCell = cell('Last completed period');
+  const runningCell = cell('Running now');
+  const update = ({ key, period, isPeriodKnown, holder, hasAllHolders }) => {
+    const job = key.replace(JOB_SUFFIX, '');
+    if (period) link.href = fragmentOf({ name: { key: `${job}/` } }, { key });
+    else link.removeAttribute('href');
+    say(link, shownKey({ key: job }));
+    if (period) say(periodCell, `${visible(period.slice(0, PERIOD_CHARACTERS_COUNT))}${period.length > PERIOD_CHARACTERS_COUNT ? '…' : ''}`);
+    else say(periodCell, isPeriodKnown ? 'none' : 'unknown');
+    if (holder) say(runningCell, holderName(holder));
+    else say(runningCell, hasAllHolders ? 'no' : 'unknown');
+  };
+  return { element: make('tr', {}, make('th', { scope: 'row', className: 'mono' }, link), periodCell, runningCell), update };
 }

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final, TypeAlias, get_args
+from typing import Final, NamedTuple, TypeAlias, get_args
 
 import msgspec
 from klein import Klein
@@ -32,6 +32,8 @@ _LIST: Final = QueryParameters((PREFIX, LIMIT, *FRESHNESS))
 _Entry: TypeAlias = tuple[int, bytes, int]
 #: The number of keys or lock names that are processed in one step, before other work can run.
 STEP_KEYS_COUNT = 500
+#: The dashboard names this many waiters of each lock.
+_NAMED_WAITERS_COUNT: Final = 10
 
 
 class LockDocument(KeyDocument, kw_only=True):
@@ -49,6 +51,12 @@ class LockDocument(KeyDocument, kw_only=True):
     lease: int
     holder: LockHolder
     waiting_count: int
+
+
+class QueueDocument(LockDocument, kw_only=True):
+    """A holder with the first clients that wait for its lock, in their order. Only the dashboard gets these."""
+
+    waiters: list[LockHolder]
 
 
 class LocksDocument(msgspec.Struct):
@@ -74,16 +82,33 @@ class LockApi:
     )
     def get(self, request: Request) -> Plan[Response]:
         """List the locks with a prefix. A long listing holds no copy of the keys while it waits for other reads."""
-        query = _LIST.of(request)
-        prefix, limit = PREFIX.of(query) or b"", LIMIT.of(query) or limits.PAGE_KEYS_DEFAULT_COUNT
-        touches = (Keys(prefix, prefix_end(prefix)),)
+        return _plan(request, has_waiters=False)
 
-        def read(store: KeyValueStore) -> Steps[Response]:
-            if store.count(prefix, prefix_end(prefix)) <= STEP_KEYS_COUNT:
-                return _listed(store, prefix, limit)
-            return restarted_if_large(lambda: _listed(store, prefix, limit))
+    @app.route("/dashboard/locks", methods=["GET"])
+    @Endpoint(READER)
+    def get_with_waiters(self, request: Request) -> Plan[Response]:
+        return _plan(request, has_waiters=True)
 
-        return Read(touches, read, freshness(query))
+
+def _plan(request: Request, has_waiters: bool) -> Plan[Response]:
+    query = _LIST.of(request)
+    prefix, limit = PREFIX.of(query) or b"", LIMIT.of(query) or limits.PAGE_KEYS_DEFAULT_COUNT
+    touches = (Keys(prefix, prefix_end(prefix)),)
+
+    def read(store: KeyValueStore) -> Steps[Response]:
+        if store.count(prefix, prefix_end(prefix)) <= STEP_KEYS_COUNT:
+            return _listed(store, prefix, limit, has_waiters)
+        return restarted_if_large(lambda: _listed(store, prefix, limit, has_waiters))
+
+    return Read(touches, read, freshness(query))
+
+
+class _Queue(NamedTuple):
+    """The clients of one lock, in their order. `waiters` has only the first ones."""
+
+    holders: list[_Entry]
+    waiters: list[_Entry]
+    waiting_count: int
 
 
 class _StepCounter:
@@ -99,7 +124,7 @@ class _StepCounter:
             yield
 
 
-def _listed(store: KeyValueStore, prefix: bytes, limit: int) -> Steps[Response]:
+def _listed(store: KeyValueStore, prefix: bytes, limit: int, has_waiters: bool) -> Steps[Response]:
     """Build the response that lists the holders of the locks with this prefix.
 
     The store may change whenever this generator yields, so a listed lock may already have another holder.
@@ -119,15 +144,16 @@ def _listed(store: KeyValueStore, prefix: bytes, limit: int) -> Steps[Response]:
     for kind, keys in first_keys.items():
         listed += [(name, kind) for name in (yield from _lowest(iter(keys), limit))]
     count = sum(map(len, first_keys.values()))
-    holders: list[tuple[bytes, Kind, int, _Entry]] = []
+    holders: list[tuple[bytes, Kind, _Queue, _Entry]] = []
     for name, kind in sorted(listed)[:limit]:
-        queue = long_queues.pop((name, kind), None) or [first_keys[kind][name]]
-        entries, waiting_count = yield from _holders(store, kind, queue, pace)
-        holders += [(name, kind, waiting_count, entry) for entry in entries[: limit - len(holders)]]
-        count += len(entries) - 1
-    for (_, kind), queue in long_queues.items():
-        count += len((yield from _holders(store, kind, queue, pace))[0]) - 1
-    locks = yield from encoded_items(_document(store, *holder) for holder in holders)
+        queue_keys = long_queues.pop((name, kind), [first_keys[kind][name]])
+        queue = yield from _queue(store, kind, queue_keys, pace)
+        holders += [(name, kind, queue, entry) for entry in queue.holders[: limit - len(holders)]]
+        count += len(queue.holders) - 1
+    for (_, kind), queue_keys in long_queues.items():
+        count += len((yield from _queue(store, kind, queue_keys, pace)).holders) - 1
+    document = _document_with_waiters if has_waiters else _document
+    locks = yield from encoded_items(document(store, *holder) for holder in holders)
     return json_response(LocksDocument(locks, count, revision))
 
 
@@ -162,17 +188,18 @@ def _lowest(names: Iterator[bytes], count: int) -> Steps[list[bytes]]:
     return lowest
 
 
-def _holders(store: KeyValueStore, kind: Kind, keys: list[bytes], pace: _StepCounter) -> Steps[tuple[list[_Entry], int]]:
-    """Return the holders of a lock in order, and the number of waiters. `keys` are the keys of all its holders and waiters."""
+def _queue(store: KeyValueStore, kind: Kind, keys: list[bytes], pace: _StepCounter) -> Steps[_Queue]:
+    """Return the queue of a lock. `keys` are the keys of all its holders and waiters."""
     first: list[_Entry] = []
     count = 0
     for place in range(0, len(keys), STEP_KEYS_COUNT):
         records = ((key, store.get(key)) for key in keys[place : place + STEP_KEYS_COUNT])
         part = [(record.create_revision, key, record.lease) for key, record in records if record is not None]
-        first, count = sorted(first + part)[: limits.LOCK_HOLDERS_COUNT], count + len(part)
+        first, count = sorted(first + part)[: limits.LOCK_HOLDERS_COUNT + _NAMED_WAITERS_COUNT], count + len(part)
         yield from pace.after(len(part))
-    held_count = min(count, 1) if kind == "election" or count < 2 else holders_count(_value(store, key) for _, key, _ in first)
-    return first[:held_count], count - held_count
+    values = (_value(store, key) for _, key, _ in first[: limits.LOCK_HOLDERS_COUNT])
+    held_count = min(count, 1) if kind == "election" or count < 2 else holders_count(values)
+    return _Queue(first[:held_count], first[held_count : held_count + _NAMED_WAITERS_COUNT], count - held_count)
 
 
 def _value(store: KeyValueStore, key: bytes) -> bytes:
@@ -180,7 +207,7 @@ def _value(store: KeyValueStore, key: bytes) -> bytes:
     return b"" if record is None else record.value
 
 
-def _document(store: KeyValueStore, name: bytes, kind: Kind, waiting_count: int, entry: _Entry) -> LockDocument:
+def _document(store: KeyValueStore, name: bytes, kind: Kind, queue: _Queue, entry: _Entry) -> LockDocument:
     fence, key, lease = entry
     text, base64 = split(key)
     name_text, name_base64 = split(name)
@@ -193,5 +220,10 @@ def _document(store: KeyValueStore, name: bytes, kind: Kind, waiting_count: int,
         fence=fence,
         lease=lease,
         holder=read_holder(_value(store, key)),
-        waiting_count=waiting_count,
+        waiting_count=queue.waiting_count,
     )
+
+
+def _document_with_waiters(store: KeyValueStore, name: bytes, kind: Kind, queue: _Queue, entry: _Entry) -> QueueDocument:
+    waiters = [read_holder(_value(store, key)) for _, key, _ in queue.waiters]
+    return QueueDocument(**msgspec.structs.asdict(_document(store, name, kind, queue, entry)), waiters=waiters)

@@ -174,7 +174,7 @@ def test_o22_a_leader_is_killed(cluster: ProcessCluster, browser: Any) -> None:
     at_other.wait_for("#state", f"Degraded: {leader.node_id} is down")
     at_other.wait_for("#members-line", "2 of 3 members online, tolerates no failure")
     at_other.wait_for("#unreachable", f"Unreachable: {leader.node_id}")
-    at_other.wait_for("#unreachable", f"If its data is lost, run hraft members replace {leader.node_id} and")
+    at_other.wait_for("#unreachable", f"Only if its data is lost, run hraft members replace {leader.node_id} and")
     assert at_other.page.is_hidden("#user")
     at_other.wait_for("#events", "became the leader in term")
     assert at_other.page.title().startswith("Degraded")

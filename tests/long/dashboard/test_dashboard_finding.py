@@ -105,6 +105,49 @@ def test_jobs_are_listed_with_their_period_and_their_holder(node, tab):
     tab.wait_for_value("#value-text", "release-4")
 
 
+def test_a_job_in_a_large_store_shows_its_success_without_a_refresh(node, tab):
+    for start in range(0, PAGE_KEYS_COUNT + 2000, 1000):
+        node.ask("POST", "/key", {f"data/{number}": "" for number in range(start, start + 1000)})
+    node.ask("POST", "/key", {"backup/once": "2027-01-05", "quick/once": "release-1"})
+    locks = [hold_lock(node, "backup/once"), hold_lock(node, "first/once")]
+    tab.page.click("#to-locks")
+    tab.wait_for("#jobs-note", "2 jobs")
+    tab.wait_for("#job-list", "first")
+    node.ask("POST", "/key", {"backup/once": "2027-01-06", "first/once": "release-1", "quick/once": "release-2"})
+    for key in locks:
+        node.ask("DELETE", f"/v1/kv/{key}")
+    tab.page.wait_for_selector("#job-list:not(:has-text('ada'))")
+    assert [["backup", "2027-01-06", "no"], ["first", "release-1", "no"], ["quick", "release-2", "no"]] == rows_of_jobs(tab)
+    assert "may be missing until you refresh" in tab.text("#jobs-note")
+
+
+@pytest.mark.parametrize("width", [1366, 390])
+def test_the_waiters_of_a_lock_are_named_in_their_order(node, tab, width):
+    tab.page.set_viewport_size({"width": width, "height": 768})
+    # The leases are granted in the opposite order, so the order of the keys is not that of the queue.
+    leases = [node.ask("POST", "/v1/leases", {"ttl": 600}).json()["id"] for _ in range(13)]
+    for number, lease in enumerate(reversed(leases)):
+        put(node, f"deploy/lock-{lease:016x}?lease={lease}", {"host": EVIL, "user": "ada", "process_id": number})
+    tab.page.click("#to-locks")
+    tab.wait_for("#lock-list", "and 2 more")
+    expected = [f"ada on {EVIL} (process {number})" for number in range(1, 11)]
+    assert expected == tab.page.locator("#lock-list li").all_text_contents()
+    assert width == tab.page.evaluate("document.documentElement.scrollWidth")
+    tab.picture(f"waiters-{width}")
+    tab.page.click("#lock-list button")
+    answer(tab, f"Next in line is {expected[0]}.", True)
+    tab.wait_for("#lock-list td[data-label='Held by']", "process 1")
+
+
+def test_an_opened_lease_follows_its_keys(node, tab):
+    lease = node.ask("POST", "/v1/leases", {"ttl": 600}).json()["id"]
+    tab.page.click("#to-locks")
+    tab.page.click("#lease-list button")
+    tab.wait_for("#lease-list", "remaining")
+    put(node, f"later?lease={lease}", b"")
+    tab.wait_for("#lease-list", "later")
+
+
 def test_a_job_beyond_the_listed_locks_is_not_called_idle(node, tab):
     put(node, "z/once", b"release-1")
     for name in (*range(200), "z/once"):
