@@ -96,7 +96,7 @@ class System(ABC):
         """Return whether a node of hraft or etcd reports that it is the leader."""
         try:
             status = json.loads(self._get(port, "/v3/maintenance/status", b"{}"))
-        except (OSError, http.client.HTTPException, ValueError):
+        except OSError, http.client.HTTPException, ValueError:
             return False
         return bool(status.get("leader")) and status["leader"] == status.get("header", {}).get("member_id")
 
@@ -173,7 +173,7 @@ class Hraft(System):
         try:
             answer: dict[str, Any] = json.loads(self._get(self.port, "/status"))
             return answer
-        except (OSError, http.client.HTTPException, ValueError):
+        except OSError, http.client.HTTPException, ValueError:
             return {}
 
     def write(self, key: str, value: str) -> tuple[str, str, str]:
@@ -271,7 +271,7 @@ class Consul(System):
             leader = json.loads(self._get(ports[0], "/v1/status/leader"))
             self.port = ports[ports.index(int(leader.rpartition(":")[2])) - 1]
             return len(json.loads(self._get(self.port, "/v1/health/state/passing"))) == nodes_count
-        except (OSError, http.client.HTTPException, ValueError):
+        except OSError, http.client.HTTPException, ValueError:
             return False
 
     def write(self, key: str, value: str) -> tuple[str, str, str]:

@@ -7,7 +7,7 @@ Work that grows with the number of clients, keys or history entries should be wr
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, cast
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -15,10 +15,9 @@ from twisted.python.failure import Failure
 
 from hraft.time_budget import SLICE_SECONDS, TimeBudget
 
-T = TypeVar("T")
 #: A generator that does its work in steps of at most a millisecond, yields between them, and returns the result. Other code can
 #: run at each `yield`, so any shared state can have changed afterwards.
-Steps: TypeAlias = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 
 #: The number of steps that `CooperativeScheduler.run` executes immediately, before it schedules the rest for later.
 IMMEDIATE_STEPS_COUNT: Final = 2
@@ -31,7 +30,7 @@ PARKED_COUNT: Final = 64
 _SMALL_COPY_ITEMS_COUNT: Final = 1000
 
 
-def run_to_completion(steps: Steps[T]) -> T:
+def run_to_completion[T](steps: Steps[T]) -> T:
     """Run all steps now, and return their result."""
     try:
         while True:
@@ -56,7 +55,7 @@ def wait_before_copying(items_count: int) -> Steps[None]:
         yield from wait_behind_large_jobs()
 
 
-def restarted_if_large(start: Callable[[], Steps[T]]) -> Steps[T]:
+def restarted_if_large[T](start: Callable[[], Steps[T]]) -> Steps[T]:
     """Run a read of unknown length that begins by copying much state, so that it holds no copy while it waits for other jobs.
 
     The read starts at the front of the queue of short jobs. If it does not end within a few steps, it is discarded, and starts
@@ -121,7 +120,7 @@ class CooperativeScheduler(TimeBudget):
         """The number of unfinished jobs."""
         return len(self._short) + len(self._large)
 
-    def run(self, steps: Steps[T]) -> T | Deferred[T]:
+    def run[T](self, steps: Steps[T]) -> T | Deferred[T]:
         """Run a job that usually has few steps. Return its result if it ends at once, and otherwise a Deferred.
 
         The first `IMMEDIATE_STEPS_COUNT` steps run now, and their exceptions propagate to the caller. The remaining steps run in
@@ -142,7 +141,7 @@ class CooperativeScheduler(TimeBudget):
             self.spend(self.clock.seconds() - began_seconds)
         return self.start(steps)
 
-    def begin(self, steps: Steps[T]) -> Deferred[T]:
+    def begin[T](self, steps: Steps[T]) -> Deferred[T]:
         """Run a job now for up to `slice_seconds`, and the rest of it in later event loop iterations.
 
         If other jobs are queued, or the time for this iteration is used up, the whole job is queued, as with `start`.
@@ -157,7 +156,7 @@ class CooperativeScheduler(TimeBudget):
             self._wake()
         return result
 
-    def start(self, steps: Steps[T]) -> Deferred[T]:
+    def start[T](self, steps: Steps[T]) -> Deferred[T]:
         """Queue a job for later event loop iterations, and return a Deferred of its result."""
         self._wake()
         return self._add(steps, self._short)[1]
@@ -171,7 +170,7 @@ class CooperativeScheduler(TimeBudget):
         for job in (*self._short, *self._large):
             self._cancel(job)
 
-    def _add(self, steps: Steps[T], jobs: dict[_Job, None]) -> tuple[_Job, Deferred[T]]:
+    def _add[T](self, steps: Steps[T], jobs: dict[_Job, None]) -> tuple[_Job, Deferred[T]]:
         job = _Job(steps)
         job.result = result = Deferred[T](lambda _: self._cancel(job))
         jobs[job] = None

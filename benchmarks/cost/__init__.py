@@ -5,6 +5,6 @@ at a time. Their clocks advance only when the client lets time pass, and writes 
 waiting are not counted: `python -m benchmarks compare` measures those. Each count is the lowest of several samples, so it also
 leaves out rare work such as health checks.
 
-counts.json records the counts of each module, for Python 3.11 with the libraries of constraints.txt. Other versions change the
+counts.json records the counts of each module, for Python 3.14 with the libraries of constraints.txt. Other versions change the
 counts, so check and update them with `tox -e cost`. `python -m benchmarks cost` only prints the counts and their changes.
 """

@@ -10,7 +10,7 @@ Counts = dict[str, dict[str, dict[str, int]]]
 
 FILE = Path(__file__).with_name("counts.json")
 #: The version of Python for which the file is valid. Each version compiles the same source to other bytecodes.
-PYTHON_VERSION = (3, 11)
+PYTHON_VERSION = (3, 14)
 #: The check fails if one side of a row needs at least this much more than the file records.
 LIMIT_PERCENT = 3
 #: How many of the modules that have grown are named for one side of a row.

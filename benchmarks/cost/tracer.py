@@ -7,11 +7,9 @@ import sys
 from collections import Counter
 from collections.abc import Callable
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any
 
 _OWN_FOLDER = os.path.dirname(__file__)
-
-_T = TypeVar("_T")
 
 
 class Tracer:
@@ -31,7 +29,6 @@ class Tracer:
     def trace_thread(self) -> None:
         """Count the current thread, too. Do nothing before `start`, because tracing would slow down the start of a process."""
         if self._at_start is not None:
-            sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before `settrace`.
             sys.settrace(self._on_call)
 
     def counts(self) -> Counter[str]:
@@ -39,7 +36,7 @@ class Tracer:
         assert self._at_start is not None
         return self._totals() - self._at_start
 
-    def uncounted(self, function: Callable[..., _T], *arguments: object) -> _T:
+    def uncounted[T](self, function: Callable[..., T], *arguments: object) -> T:
         """Call a function of the benchmark without counting the library code that the function uses."""
         self._is_paused = True
         try:

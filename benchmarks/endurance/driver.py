@@ -65,7 +65,7 @@ class Driver(ABC):
         """Read linearizably."""
 
     @abstractmethod
-    def watch(self, prefix: str, since: int) -> AsyncGenerator[Record, None]:
+    def watch(self, prefix: str, since: int) -> AsyncGenerator[Record]:
         """Yield the writes after this revision, until an error occurs."""
 
     @abstractmethod

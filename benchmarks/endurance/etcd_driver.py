@@ -68,7 +68,7 @@ class EtcdDriver(Driver):
         await self.client.connect()
         return rpc.WatchStub(self.client.channel).Watch([rpc.WatchRequest(create_request=request) for request in requests])
 
-    async def watch(self, prefix: str, since: int) -> AsyncGenerator[Record, None]:
+    async def watch(self, prefix: str, since: int) -> AsyncGenerator[Record]:
         start, end = prefix.encode(), aetcd.utils.prefix_range_end(prefix.encode())
         request = rpc.WatchCreateRequest(key=start, range_end=end, start_revision=since + 1 + _OFFSET)
         stream = await self.open_watches([request])

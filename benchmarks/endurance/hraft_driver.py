@@ -58,7 +58,7 @@ class HraftDriver(Driver):
         pair = await self.call(self.client.get, key)
         return None if pair is None else _record(pair)
 
-    async def watch(self, prefix: str, since: int) -> AsyncGenerator[Record, None]:
+    async def watch(self, prefix: str, since: int) -> AsyncGenerator[Record]:
         watch = await self.call(self.client.watch, prefix=prefix, since=since)
         try:
             while True:

@@ -104,7 +104,7 @@ class HttpDriver(Driver):
         found = await self._ask("GET", f"/v1/kv/{key}", none_if="key_not_found")
         return None if found is None else record_of(found)
 
-    async def watch(self, prefix: str, since: int) -> AsyncGenerator[Record, None]:
+    async def watch(self, prefix: str, since: int) -> AsyncGenerator[Record]:
         url = f"http://127.0.0.1:{self._port}/v1/watch?prefix={prefix}&since={since}"
         try:
             async with (

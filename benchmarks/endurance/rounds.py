@@ -12,7 +12,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from random import Random
-from typing import TypeVar
 
 from benchmarks.endurance.calls import CALLS, Worker, write_and_read
 from benchmarks.endurance.checks import GROWTH_SAMPLES_COUNT, Locks, Violation, Watchdog, check_growth, check_hashes
@@ -27,8 +26,6 @@ from benchmarks.endurance.workload import Workload, together
 from benchmarks.systems import checkout_of
 from hraft.http import http2
 from tests.support.processes import ProcessCluster
-
-T = TypeVar("T")
 
 # A stage writes less than the history of the store holds, so that every watch can be resumed.
 #: Writes and reads of each client alone, as (count, size). Values of one frame fill the window of an HTTP/2 connection three
@@ -148,7 +145,7 @@ class Run:
 
     # --- checks ----------------------------------------------------------------------------------
 
-    async def _observe(self, what: str, look: Callable[[], T]) -> T:
+    async def _observe[T](self, what: str, look: Callable[[], T]) -> T:
         """Call a function in a thread until it does not raise Failed."""
         with self._watchdog.waiting(what, time.monotonic()) as wait:
             while True:

@@ -7,12 +7,9 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import aclosing
-from typing import TypeVar
 
 from benchmarks.endurance.checks import Locks, Watchdog, Writes
 from benchmarks.endurance.driver import Driver, Failed
-
-T = TypeVar("T")
 
 _RETRY_SECONDS = 0.25
 
@@ -35,7 +32,7 @@ class Workload:
         self.watch_errors: set[str] = set()
         self._values_count = 0
 
-    async def until_done(self, what: str, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def until_done[T](self, what: str, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat a call until it does not raise Failed. The watchdog ends the run if that never happens."""
         with self._watchdog.waiting(f"{what} of the client {self.driver.name}", time.monotonic()) as wait:
             while True:
@@ -84,7 +81,7 @@ class Workload:
 
 
 async def together(calls: Iterable[Awaitable[object]]) -> None:
-    """Wait for concurrent calls. After an error, cancel the others, like the TaskGroup of Python 3.11."""
+    """Wait for concurrent calls. After an error, cancel the others, and raise that error itself instead of a group."""
     tasks = [asyncio.ensure_future(call) for call in calls]
     try:
         await asyncio.gather(*tasks)

@@ -81,7 +81,7 @@ class AsyncioProgram(Program):
             reader = self._connect(self.job.replica_urls) if self.job.replica_urls else self.client
             try:
                 return await self._start_once(reader)
-            except (hraft.Unavailable, hraft.OutcomeUnknown, hraft.LeaseNotFound):
+            except hraft.Unavailable, hraft.OutcomeUnknown, hraft.LeaseNotFound:
                 if not self.job.restarts:
                     raise
             self.report.counts["failed starts"] += 1

@@ -79,7 +79,7 @@ async def _serve(judge: Connection) -> None:
     while True:
         try:
             name, arguments = await asyncio.to_thread(judge.recv)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             os._exit(0)
         judge.send(await getattr(worker, name)(*arguments))
 

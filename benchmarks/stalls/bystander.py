@@ -23,7 +23,7 @@ def post(port: int, path: str, document: object) -> Any:
         connection.request("POST", path, json.dumps(document))
         response = connection.getresponse()
         return json.loads(response.readline()) if response.status == 200 else {}
-    except (OSError, ValueError, http.client.HTTPException):
+    except OSError, ValueError, http.client.HTTPException:
         return {}
     finally:
         connection.close()

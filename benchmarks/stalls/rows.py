@@ -10,7 +10,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import aiohttp
 import grpc
@@ -22,7 +22,6 @@ from hraft import AsyncioClient, Put, limits
 from hraft.etcd import messages
 from hraft.etcd.protobuf import decode, encode
 
-T = TypeVar("T")
 Meter = Callable[[str], AbstractContextManager[None]]
 _VALUE = b"v" * 200
 _CHANNELS_COUNT = 20
@@ -45,7 +44,7 @@ async def _call(channel: Any, method: str, request: Struct) -> bytes:
     return bytes(await channel.unary_unary(f"/etcdserverpb.{method}")(encode(request)))
 
 
-async def _each(items: Iterable[T], work: Callable[[T], Awaitable[object]], tasks_count: int) -> None:
+async def _each[T](items: Iterable[T], work: Callable[[T], Awaitable[object]], tasks_count: int) -> None:
     shared = iter(items)
 
     async def task() -> None:

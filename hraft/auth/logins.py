@@ -17,7 +17,7 @@ from hashlib import blake2b
 from ipaddress import IPv6Address, ip_address
 from math import ceil
 from threading import Lock
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -245,8 +245,6 @@ _UNKNOWN: Final = (
 _MISSING: Final = "authentication required: send an Authorization header, Basic with a user and a password or Bearer with a token"
 
 _log = Logger()
-_Key = TypeVar("_Key")
-_Value = TypeVar("_Value")
 
 
 class Unconfirmed(msgspec.Struct, frozen=True):
@@ -494,7 +492,7 @@ class Logins:
                 waiting.callback(outcome)
 
 
-def _remember(cache: dict[_Key, _Value], key: _Key, value: _Value) -> None:
+def _remember[Key, Value](cache: dict[Key, Value], key: Key, value: Value) -> None:
     cache[key] = value
     if len(cache) > LOGINS_KEPT_COUNT:
         del cache[next(iter(cache))]

@@ -50,6 +50,6 @@ def check_on_lost(scope: Scope, callback: Callable[[], object]) -> bool:
     except TypeError as error:
         scope.log.write("warning", "on_lost needs a function without arguments, as in on_lost(stop): %s", error)
         return False
-    except Exception:  # Some built-in functions have no signature, and from Python 3.14 on, an annotation can raise an error.
+    except Exception:  # Some built-in functions have no signature, and an annotation can raise an error.
         pass
     return True

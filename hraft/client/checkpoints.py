@@ -66,7 +66,7 @@ def checkpoint_position(key: bytes, value: bytes) -> list[int] | None:
         # The value "0" is not a checkpoint, because an ordinary setting such as `retry/once` may be switched from 1 to 0.
         if key.endswith(JOB_SUFFIX) and value != b"0":
             return numbers_of(check_period(value.decode()))
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         pass
     return None
 

@@ -6,11 +6,12 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from hraft.client import isolation
-from hraft.client.mirrors.mirror import F, SynchronizerSlot
+from hraft.client.mirrors.mirror import SynchronizerSlot
+from hraft.client.mirrors.synchronizer import Synchronizer
 from hraft.client.routing.scope import Scope
 
 
-class MovableSlot(SynchronizerSlot[F]):
+class MovableSlot[F: Synchronizer](SynchronizerSlot[F]):
     """Holds a mirror's current `Synchronizer`, and replaces it when the pytest plugin switches nodes (`isolation.Movable`)."""
 
     def __init__(self, create: Callable[[], F]) -> None:

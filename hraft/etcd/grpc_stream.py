@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Coroutine
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 from urllib.parse import quote
 
 from msgspec import Struct
@@ -24,7 +24,6 @@ from hraft.web.api import Api
 from hraft.web.store.watch_hub import Hub
 
 _log = Logger()
-T = TypeVar("T", bound=Struct)
 
 #: etcd's size limit for a request. It is checked after decompression.
 REQUEST_BYTES = 1536 * 1024
@@ -58,7 +57,7 @@ def error_response(error: BaseException, problem: Problem | None) -> Response:
     return Response(STATUS[found.code][0], _error_headers(found))
 
 
-def decoded(kind: type[T], request: Request) -> T:
+def decoded[T: Struct](kind: type[T], request: Request) -> T:
     try:
         return decode(kind, request.body)
     except ValueError as error:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from hraft.errors import HraftError
 from hraft.kv.store import KeyValueStore
@@ -12,10 +11,8 @@ from hraft.node import NodeService
 from hraft.web.permissions import Touch
 from hraft.web.plans import LOCAL, Answer, Call, Read
 
-T = TypeVar("T")
 
-
-def serializable_read(touches: tuple[Touch, ...], answer: Callable[[KeyValueStore], Answer[T]], revision: int) -> Read[T]:
+def serializable_read[T](touches: tuple[Touch, ...], answer: Callable[[KeyValueStore], Answer[T]], revision: int) -> Read[T]:
     """Return the plan for a read whose highest etcd revision is `revision`, where 0 stands for the current revision.
 
     A client may name a revision that another node has just acknowledged, and that this node has not applied yet. So a node that

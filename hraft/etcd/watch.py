@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -39,8 +39,6 @@ FRAGMENT_BYTES = 1536 * 1024
 #: The error message that makes clients stop retrying. They restart a watch after every UNAVAILABLE error, unless the error has
 #: exactly this message.
 NO_LEADER: Final = "etcdserver: no leader"
-
-EtcdWatchT = TypeVar("EtcdWatchT", bound="EtcdWatch")
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,7 +189,9 @@ class GrpcWatch(EtcdWatch):
         return b"".join(messages)
 
 
-def watch_of(request: WatchCreateRequest, header: Callable[[int | None], ResponseHeader], kind: type[EtcdWatchT]) -> EtcdWatchT:
+def watch_of[EtcdWatchT: "EtcdWatch"](
+    request: WatchCreateRequest, header: Callable[[int | None], ResponseHeader], kind: type[EtcdWatchT]
+) -> EtcdWatchT:
     """Return a watch filter of class `kind` for a request. An empty key in the request means the lowest possible key."""
     start, end = bounds(request.key or b"\0", request.range_end)
     return kind(

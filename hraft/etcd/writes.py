@@ -12,15 +12,12 @@ effect.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from hraft.kv.commands import Command
 from hraft.kv.results import Result
 from hraft.web.plans import Answer, Write
 
-T = TypeVar("T")
 
-
-def applied_write(command: Command, answer: Callable[[Result], Answer[T]]) -> Write[T]:
+def applied_write[T](command: Command, answer: Callable[[Result], Answer[T]]) -> Write[T]:
     """Return a plan that commits `command`, waits until this node has applied it, and then calls `answer` with the result."""
     return Write(command, answer, waits_until_applied=True)

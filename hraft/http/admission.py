@@ -27,7 +27,7 @@ import re
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -150,10 +150,7 @@ class _Connection(Protocol):
     def eviction_rank(self) -> tuple[ConnectionPriority, float] | None: ...
 
 
-C = TypeVar("C", bound=_Connection)
-
-
-class IdleConnections(Generic[C]):
+class IdleConnections[C: _Connection]:
     """Finds the connection to close in order to make room for a new client, without scanning all connections.
 
     There is one queue for each priority, with the longest idle connection at the front. A connection reports when it becomes

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from heapq import merge
 from itertools import groupby, repeat
 from operator import attrgetter
-from typing import Final, Literal, TypeAlias, TypeVar
+from typing import Final, Literal, TypeAlias
 
 from hraft.cooperative_scheduler import Steps
 from hraft.kv.history import Event
@@ -23,7 +23,6 @@ from hraft.kv.ranges import is_within, prefix_end
 _STEP_ITEMS_COUNT: Final = 500
 Source: TypeAlias = Literal["journal", "watch"]
 _Found: TypeAlias = tuple[ValueChange, Source]
-_Item = TypeVar("_Item", Event, ValueChange)
 _revision_of = attrgetter("revision")
 
 
@@ -117,8 +116,8 @@ def _revision_of_found(found: _Found) -> int:
     return found[0].revision
 
 
-def _newest(
-    items: Sequence[_Item], select: Callable[[Sequence[_Item]], list[ValueChange]], since: int, before: int, count: int
+def _newest[Item: (Event, ValueChange)](
+    items: Sequence[Item], select: Callable[[Sequence[Item]], list[ValueChange]], since: int, before: int, count: int
 ) -> Steps[tuple[list[ValueChange], int]]:
     """Return the selected changes from the revision `before` backwards. `items` are ordered by revision.
 

@@ -103,7 +103,7 @@ class Disk:
                 saved = json.loads(line)
                 self.term, self.voted_for = saved["term"], saved["voted_for"]
                 self.log[saved["index"] :] = [lab.Entry(**entry) for entry in saved["entries"]]
-            except (ValueError, KeyError, TypeError):
+            except ValueError, KeyError, TypeError:
                 raise StartError(f"line {number} of {self.file.name} is damaged; start all nodes with a new --dir") from None
         self.file.truncate(len(content) - len(cut_line))
         os.fsync(self.file.fileno())
@@ -295,7 +295,7 @@ class Api:
         """Set all keys of a JSON object in one write."""
         try:
             keys = json.load(request.content)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             keys = None
         if not isinstance(keys, dict) or not all(isinstance(value, str) for value in keys.values()):
             return respond(request, 400, 'the body must be a JSON object with strings as values, such as {"user1": "batman"}\n')

@@ -151,11 +151,11 @@ class Process:
         failure = result = None
         try:
             result = function(*arguments)
-        except (KeyboardInterrupt, BdbQuit, BrokenPipeError):
+        except KeyboardInterrupt, BdbQuit, BrokenPipeError:
             raise
         except BaseException as error:
             if isinstance(error, SystemExit) and _is_from_debugger(error):
-                raise BdbQuit from None  # Since Python 3.14, the debugger's `quit` exits instead of raising BdbQuit.
+                raise BdbQuit from None  # The debugger's `quit` exits instead of raising BdbQuit.
             failure = error
         if length_hint(budget) == 0:
             text = f"{'.'.join(place)} has an endless loop; the lab has stopped it after {_ITERATIONS_COUNT:,} iterations"

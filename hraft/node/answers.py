@@ -9,14 +9,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from operator import length_hint
-from typing import TypeVar
 
 from twisted.internet.interfaces import IReactorTime
 
 from hraft.cooperative_scheduler import CooperativeScheduler, Steps
 from hraft.time_budget import REQUESTS_TURN_SECONDS
-
-_T = TypeVar("_T")
 
 
 class ResponseScheduler:
@@ -27,7 +24,7 @@ class ResponseScheduler:
         self.work = CooperativeScheduler(clock, REQUESTS_TURN_SECONDS)
         self._unfinished: dict[Iterator[object], None] = {}
 
-    def each(self, answer: Callable[[_T], object], requests: Iterable[_T]) -> None:
+    def each[T](self, answer: Callable[[T], object], requests: Iterable[T]) -> None:
         """Call `answer(request)` for each request in order, if necessary over several event loop iterations.
 
         `answer` must not raise. It must also accept a request that has completed in the meantime, for example by cancellation.

@@ -17,7 +17,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing
 from inspect import isgeneratorfunction, unwrap
 from itertools import chain
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from twisted.internet.defer import Deferred, DeferredLock, maybeDeferred, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -39,7 +39,6 @@ ITERATOR_WAIT_SECONDS = 3.0
 MANUAL = "docs/embedding.md#large-states"
 
 Method = Literal["snapshot", "canonical_lines"]
-_T = TypeVar("_T")
 
 
 def uses_yield(state_machine: StateMachine) -> bool:
@@ -89,7 +88,7 @@ class Captures:
     # --- methods with yield ----------------------------------------------------------------------
 
     def _take_generator(self, state_machine: StateMachine, method: Method) -> Deferred[Iterable[bytes]]:
-        def call_at_first_line() -> Generator[bytes, None, None]:
+        def call_at_first_line() -> Generator[bytes]:
             yield from getattr(state_machine, method)()
 
         source = call_at_first_line()
@@ -168,7 +167,7 @@ class Captures:
                 return False
         return True
 
-    def _track(self, reading: Deferred[_T], ended: Callable[[], None]) -> Deferred[_T]:
+    def _track[T](self, reading: Deferred[T], ended: Callable[[], None]) -> Deferred[T]:
         """Let `stop` cancel a capture, and call `ended()` when the capture has succeeded, failed or been cancelled."""
 
         def finish(result: Any) -> Any:

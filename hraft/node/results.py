@@ -86,7 +86,7 @@ def _is_same(result: Any, decoded: Any) -> bool:
     if kind is dict:
         return _is_same([*result, *result.values()], [*decoded, *decoded.values()])
     if kind is list:
-        return len(result) == len(decoded) and all(map(_is_same, result, decoded))
+        return len(result) == len(decoded) and all(map(_is_same, result, decoded, strict=True))
     return bool(result == decoded)
 
 

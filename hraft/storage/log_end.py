@@ -88,7 +88,7 @@ def read_log_end(file_system: FileSystem, directory: str, cluster_id: str | None
         file.close()
     try:
         end = msgspec.json.decode(data, type=LogEnd)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
     return end if data == _encode(end) and cluster_id in (None, end.cluster_id) else None
 

@@ -112,7 +112,7 @@ def table_of(cluster: SteppedCluster, width: int = 1000, paint: Callable[[str, i
         del widths[log_column]
         for row in rows:
             del row[log_column]
-    lines = [list(map(str.ljust, row, widths)) for row in rows]
+    lines = [list(map(str.ljust, row, widths, strict=True)) for row in rows]
     for line in lines[1:]:
         for column in (headings.index("term"), *range(log_column, len(widths))):
             if (term := line[column].strip()).isdecimal():

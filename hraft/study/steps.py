@@ -12,7 +12,7 @@ from copy import copy
 from difflib import get_close_matches
 from inspect import signature
 from itertools import combinations
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 from hraft.study.legend import Note
 from hraft.study.views import SteppedCluster, are_separated
@@ -37,8 +37,6 @@ _OUTCOME = re.compile(
     r" {4,}([\w-]+->|\w+: |[\w-]+ "
     r"(is|saves|commits|read|refused|tells|leaves|ignores|forgets|dropped|replaced|.* (commit|next)) )"
 )
-
-ClusterType = TypeVar("ClusterType", bound=SteppedCluster)
 
 
 class WrongStep(Exception):
@@ -103,7 +101,7 @@ def _verb(word: str) -> str:
     return verb
 
 
-class StepRunner(ABC, Generic[ClusterType]):
+class StepRunner[ClusterType: SteppedCluster](ABC):
     """Runs steps on a cluster, and describes what happens.
 
     A subclass adds the steps that depend on the Raft implementation of the nodes, which is either hraft's or a student's.

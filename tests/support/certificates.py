@@ -9,7 +9,7 @@ import atexit
 import shutil
 import tempfile
 from collections.abc import Callable
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import cache
 from pathlib import Path
 from unittest import mock
@@ -137,5 +137,5 @@ def _number() -> int:
 
 
 def _days_ago(days: int) -> mock._patch[object]:
-    then = datetime.now(timezone.utc).replace(microsecond=0) - timedelta(days=days)
+    then = datetime.now(UTC).replace(microsecond=0) - timedelta(days=days)
     return mock.patch("hraft.cli.security.certs._now", lambda: then)

@@ -249,7 +249,7 @@ def models(draw):
             kind = _model(draw, is_pydantic, draw(st.integers(0, 2)), is_top=True)
             if not is_pydantic:
                 msgspec.json.Decoder(kind.annotation)
-        except (TypeError, ValueError, RuntimeError):  # The library does not allow these options together.
+        except TypeError, ValueError, RuntimeError:  # The library does not allow these options together.
             reject()
     return kind, is_pydantic
 

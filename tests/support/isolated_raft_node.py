@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from hraft.raft.codec import new_entry
 from hraft.raft.invariants import check_state, check_step, summarize_state
@@ -32,7 +32,6 @@ from hraft.study.cluster import SETTINGS, first_entry, voters
 
 THREE = voters("n1", "n2", "n3")
 Sent = tuple[str, Message]
-Kind = TypeVar("Kind")
 
 
 def command(index: int, term: int, text: bytes = b"{}") -> Entry:
@@ -65,7 +64,7 @@ def accepted(
     )
 
 
-def of_kind(sent: list[Sent], kind: type[Kind], to: str | None = None) -> list[Kind]:
+def of_kind[Kind](sent: list[Sent], kind: type[Kind], to: str | None = None) -> list[Kind]:
     """Those messages that are of a kind, and to somebody."""
     return [message for name, message in sent if isinstance(message, kind) and to in (None, name)]
 

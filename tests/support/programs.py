@@ -70,5 +70,5 @@ class WebServer(Program):
         except HTTPError as error:
             with error:
                 return error.code, None, error.headers
-        except (URLError, ConnectionError):
+        except URLError, ConnectionError:
             return None, None, None

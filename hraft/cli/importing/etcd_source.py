@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 import msgspec
@@ -31,8 +31,6 @@ _ADVICE: Final = {
     "permission denied": "set ETCDCTL_USER to a user who may read all keys, such as root",
     "has been compacted": "stop the programs that write to etcd, and repeat the command",
 }
-
-T = TypeVar("T")
 
 
 class Pair(msgspec.Struct, frozen=True, gc=False):
@@ -174,7 +172,7 @@ class Etcd:
     async def _first_page(self) -> _Page:
         return await self._ask("kv/range", _Page, key=b"\0", range_end=b"\0", count_only=True)
 
-    async def _ask(self, call: str, kind: type[T], **members: Any) -> T:
+    async def _ask[T](self, call: str, kind: type[T], **members: Any) -> T:
         """Send a request to etcd, and return the response decoded as `kind`.
 
         If there are credentials, log in before the first request, and again when the auth token has expired.
@@ -196,7 +194,7 @@ class Etcd:
                 self._login = None
         return await self._send(call, kind, members)
 
-    async def _send(self, call: str, kind: type[T], members: dict[str, Any]) -> T:
+    async def _send[T](self, call: str, kind: type[T], members: dict[str, Any]) -> T:
         headers = {"Content-Type": "application/json"} | ({"Authorization": self._token} if self._token else {})
         body = bytearray()
         try:

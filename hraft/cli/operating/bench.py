@@ -119,7 +119,7 @@ def bench(session: Session, seconds: float, clients: int, reads: bool, value_byt
         session.caller.check_safe(url)
         try:
             is_reached = (await client.cluster(url)).cluster_id == view.cluster_id
-        except (Unavailable, BadResponse):
+        except Unavailable, BadResponse:
             is_reached = False
         if not is_reached:
             print_error(f"hraft: this command cannot reach the leader, so it measures through {endpoint}")

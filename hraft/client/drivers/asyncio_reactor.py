@@ -49,7 +49,7 @@ class _AwaitingDeferreds:
         self._coroutine = coroutine
         self._loop = loop
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         resume = partial(self._coroutine.send, None)
         while True:
             try:

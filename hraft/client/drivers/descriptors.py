@@ -70,7 +70,7 @@ def is_readable(opened: socket.socket, timeout_seconds: float) -> bool:
             return bool(select.select([opened], [], [], timeout_seconds)[0])
         poll = select.poll()
         poll.register(opened, select.POLLIN)
-    except (TypeError, ValueError):  # Another thread has closed the socket.
+    except TypeError, ValueError:  # Another thread has closed the socket.
         return True
     return bool(poll.poll(timeout_seconds * 1000))
 

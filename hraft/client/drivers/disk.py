@@ -106,7 +106,7 @@ def _locked(path: str) -> Iterator[Callable[[], object]]:
                 try:
                     lock_for_process(checked_descriptor())
                     break
-                except (BlockingIOError, PermissionError):
+                except BlockingIOError, PermissionError:
                     if monotonic() >= deadline:
                         raise busy from None
                     sleep(_LOOK_SECONDS)

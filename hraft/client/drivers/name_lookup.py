@@ -61,7 +61,7 @@ class NameLookup:
         """Resolve the host name like `_run`, but let the exception of a signal handler propagate."""
         try:
             self._resolve(host)
-        except (socket.gaierror, UnicodeError):
+        except socket.gaierror, UnicodeError:
             pass
         except OSError as error:
             if not is_network_error(error, inf):

@@ -49,7 +49,7 @@ def decode_pairs(lines: bytes) -> list[KeyValue]:
     """Decode the result of `encode_pairs`. Raises UnusableCache."""
     try:
         return _PAIR.decode_lines(lines)
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         raise UnusableCache(_DAMAGED) from None
 
 
@@ -70,7 +70,7 @@ def split(content: bytes, prefix: bytes) -> tuple[Header, bytes]:
         found_format, header = _ANY_HEADER.decode(first).format, None
         if found_format == FORMAT and content[-size_bytes:] == _last_line(content[:-size_bytes]):
             header = _HEADER.decode(first)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         raise UnusableCache(_DAMAGED) from None
     if header is None:
         raise UnusableCache(f"it has format {found_format}, which needs a later hraft" if found_format > FORMAT else _DAMAGED)

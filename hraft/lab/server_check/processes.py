@@ -14,11 +14,9 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from tempfile import TemporaryDirectory
 from threading import Thread
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from hraft.lab.server_check.network import HOST, NODES, Network
-
-T = TypeVar("T")
 
 #: The longest wait for a condition, such as an election. Only a slow machine or a broken Raft needs this long.
 PATIENCE_SECONDS = 30.0
@@ -67,7 +65,7 @@ class Exchange(NamedTuple):
     def has_value(self, value: str) -> bool:
         try:
             return bool(json.loads(self.text)[self.request.key] == value)
-        except (ValueError, LookupError, TypeError):
+        except ValueError, LookupError, TypeError:
             return False
 
     def __str__(self) -> str:
@@ -173,7 +171,7 @@ class Cluster:
         time.sleep(_POLL_SECONDS)
         self.check_running()
 
-    def wait_for(self, condition: Callable[[], T | None], failure: Failed) -> T:
+    def wait_for[T](self, condition: Callable[[], T | None], failure: Failed) -> T:
         """Return the first true result of `condition`. Raise `failure` if there is none in time."""
         deadline = time.monotonic() + PATIENCE_SECONDS
         while not (result := condition()):
@@ -218,7 +216,7 @@ class Cluster:
                     connection.request("POST", "/key", json.dumps({request.key: request.value}), headers)
                 response = connection.getresponse()
                 return Exchange(node, request, response.status, response.read(_LINE_BYTES).decode(errors="replace"))
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return Exchange(node, request, None, "")
 
     def insist(self, choose_node: Callable[[], int], request: Request, rule: str) -> Exchange:

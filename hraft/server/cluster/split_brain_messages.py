@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Final
 
 from hraft.cluster_identity import ClusterClaim
@@ -106,6 +106,6 @@ def _when(claim: ClusterClaim) -> str:
     if claim.restored_at_seconds is None:
         return ""
     try:
-        return f" on {datetime.fromtimestamp(claim.restored_at_seconds, timezone.utc):%Y-%m-%d at %H:%M:%S} UTC"
-    except (OverflowError, OSError, ValueError):
+        return f" on {datetime.fromtimestamp(claim.restored_at_seconds, UTC):%Y-%m-%d at %H:%M:%S} UTC"
+    except OverflowError, OSError, ValueError:
         return ""

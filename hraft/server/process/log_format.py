@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable, Mapping
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any, Final
 
 from twisted.internet.error import ReactorNotRunning
@@ -80,7 +80,7 @@ def as_terminal_text(event: LogEvent) -> str:
 def as_json(event: LogEvent) -> str:
     """Return a JSON object with `ts`, `level`, `logger`, `msg` and the fields of the event."""
     document = {
-        "ts": datetime.fromtimestamp(event["log_time"], timezone.utc).isoformat(timespec="milliseconds"),
+        "ts": datetime.fromtimestamp(event["log_time"], UTC).isoformat(timespec="milliseconds"),
         "level": event["log_level"].name,
         "logger": event["log_namespace"],
         "msg": formatEvent(event),

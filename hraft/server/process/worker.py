@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from queue import SimpleQueue
 from threading import Lock, Thread, current_thread
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
@@ -26,9 +26,6 @@ BACKGROUND_REST_SECONDS = 0.05
 BRIEF_WAIT_SECONDS = 0.0005
 
 
-_T = TypeVar("_T")
-
-
 class BackgroundThread(Thread):
     """A thread in which `throttled` inserts pauses. In any other thread, such as the reactor thread, it never pauses."""
 
@@ -38,12 +35,12 @@ def other_threads_seconds() -> float:
     return time.process_time() - time.thread_time()
 
 
-def throttled(
-    items: Iterable[_T],
+def throttled[T](
+    items: Iterable[T],
     seconds: Callable[[], float] = time.perf_counter,
     others_seconds: Callable[[], float] = other_threads_seconds,
     rest: Callable[[float], object] = time.sleep,
-) -> Iterator[_T]:
+) -> Iterator[T]:
     """Yield `items` unchanged, with pauses that let the reactor thread run. Pause only if the consumer is a BackgroundThread.
 
     Only the thread that holds the GIL runs Python code. If a thread computes without pausing, the reactor thread waits up to 5 ms

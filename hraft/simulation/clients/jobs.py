@@ -66,10 +66,7 @@ def tolerating(program: Program) -> Iterator[None]:
 
 @contextmanager
 def cancelled_after(program: Program, seconds: float | None) -> Iterator[None]:
-    """Cancel the `with` block after `seconds`, and suppress the `CancelledError`. None means no timeout.
-
-    This replaces `asyncio.timeout`, which Python 3.10 lacks.
-    """
+    """Cancel the `with` block after `seconds`, and suppress the `CancelledError`. None means no timeout."""
     task, is_due = asyncio.current_task(), False
 
     def cancel() -> None:

@@ -6,12 +6,10 @@ import asyncio
 import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextvars import Context, copy_context
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from hraft.simulation.machine.process import DelayedCall, VirtualClock
-
-T = TypeVar("T")
 
 #: Each callback runs this much later than requested, as on a real event loop. Without the delay, code that polls until a deadline
 #: could spin forever, because the simulated time would not advance.
@@ -91,7 +89,7 @@ class EventLoop(asyncio.BaseEventLoop):
 
     # --- what the simulator calls ----------------------------------------------------------------
 
-    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a background task. If the task raises an exception, pass the exception to the loop's `report` callback."""
         task = self.create_task(coroutine)
         task.add_done_callback(self._report_failure)

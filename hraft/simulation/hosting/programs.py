@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Coroutine, Mapping
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from hraft.client.client import Client, ClientOptions
 from hraft.simulation.hosting.client_driver import SimulatedClient, SimulatedDriver
@@ -15,7 +15,6 @@ from hraft.simulation.machine.node import SimulatedNode
 from hraft.simulation.machine.trace import Violation
 from hraft.simulation.machine.world import World
 
-T = TypeVar("T")
 #: Maps each node that has lost power to its `starts_count` at that moment. While the count is unchanged, the node has not
 #: restarted, and sends no packets to clients.
 PowerCuts: TypeAlias = Mapping[SimulatedNode, int]
@@ -84,7 +83,7 @@ class Programs:
         self._world.trace.record("%s is disconnected", self._drivers[client].name)
         self.routes.disconnected.add(self._drivers[client].name)
 
-    def run(self, program: Coroutine[Any, Any, T], seconds: float) -> T:
+    def run[T](self, program: Coroutine[Any, Any, T], seconds: float) -> T:
         """Run the coroutine `program` with a limit of `seconds` of simulated time, and return its result.
 
         Raise `Violation` if a check of the simulator fails, or if the program exceeds its time limit or its step limit. An

@@ -1,6 +1,6 @@
 """Whether `hraft once --check` regards a job as punctual."""
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -10,7 +10,7 @@ HOUR_SECONDS = 3600
 
 
 def verdict(done_period, every, grace_seconds, now):
-    return verdict_of(done_period, schedule_of(every, grace_seconds, now.replace(tzinfo=timezone.utc).timestamp))[0]
+    return verdict_of(done_period, schedule_of(every, grace_seconds, now.replace(tzinfo=UTC).timestamp))[0]
 
 
 def test_a_daily_job_agrees_with_a_check_of_the_age_of_its_period():
@@ -69,5 +69,5 @@ def test_named_periods_are_compared_by_their_numbers(done_period, expected):
     ],
 )
 def test_only_a_date_more_than_366_days_after_today_and_the_due_date_is_in_the_future(due_period, done_period, expected):
-    today = datetime(2027, 1, 3, tzinfo=timezone.utc)
+    today = datetime(2027, 1, 3, tzinfo=UTC)
     assert expected == verdict_of(done_period, schedule_of_period(due_period, today.timestamp))[0]

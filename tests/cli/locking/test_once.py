@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
@@ -27,7 +27,7 @@ from tests.support.requirements import needs_posix
 )
 def test_the_period_is_the_beginning_of_the_interval(every, expected):
     """All intervals have the same form, so a job can change its interval."""
-    assert expected == present_period(every, datetime(2027, 3, 4, 13, 47, 59, 999_000, timezone.utc).timestamp)
+    assert expected == present_period(every, datetime(2027, 3, 4, 13, 47, 59, 999_000, UTC).timestamp)
 
 
 @pytest.mark.parametrize(

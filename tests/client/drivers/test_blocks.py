@@ -34,7 +34,7 @@ class Manager:
 
 @pytest.mark.parametrize("lines_count", [1, 1000])
 def test_a_block_ends_with_its_statement(lines_count):
-    """In Python 3.10, the instruction of a long statement has a prefix. Later versions optimize code that runs often."""
+    """The jumps of a long statement have a prefix, and Python optimizes code that runs often."""
     body = "    assert not manager.ended[-1]\n" * lines_count
     program = compile(f"with manager:\n{body}", "program", "exec")
     for _ in range(100):

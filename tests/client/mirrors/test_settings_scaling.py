@@ -113,11 +113,11 @@ def test_unknown_keys_in_the_entries_of_a_mapping_take_linear_work(extra, patter
 
 
 class Left(pydantic.BaseModel):
-    inner: "Left | Right | None" = None
+    inner: Left | Right | None = None
 
 
 class Right(pydantic.BaseModel):
-    inner: "Left | Right | None" = None
+    inner: Left | Right | None = None
     size: int = 0
 
 

@@ -1,6 +1,6 @@
 """Which model of a union a mirror builds."""
 
-from typing import Generic, Literal, TypeVar
+from typing import Literal, TypeVar
 
 import msgspec
 import pytest
@@ -25,7 +25,7 @@ class Bucket(BaseModel):
     mode: Mode = "rw"
 
 
-class DiskStruct(msgspec.Struct, Generic[T], tag=True):
+class DiskStruct[T](msgspec.Struct, tag=True):
     size: T | None = None
     mode: Mode = "rw"
 

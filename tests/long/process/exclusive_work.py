@@ -62,7 +62,7 @@ def work(*_):
     with stretch():
         try:
             _wait()
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             note("reacted")
             _wait()
             raise

@@ -6,7 +6,7 @@ import random
 import time
 from collections.abc import Iterator
 from dataclasses import replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from functools import partial
 from pathlib import Path
@@ -68,7 +68,7 @@ def has_jumped(node: Node) -> bool:
     if reply is None:
         return False
     dated = parsedate_to_datetime(reply.headers["date"])
-    return abs((dated - datetime.now(timezone.utc)).total_seconds()) > 1800
+    return abs((dated - datetime.now(UTC)).total_seconds()) > 1800
 
 
 def is_past(deadline: float) -> bool:

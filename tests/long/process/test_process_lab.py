@@ -58,7 +58,7 @@ class Lab:
             connection.request(method, path, keys and json.dumps(keys))
             response = connection.getresponse()
             return response.status, response.read().decode()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None, ""
         finally:
             connection.close()

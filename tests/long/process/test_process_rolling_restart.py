@@ -30,7 +30,7 @@ class Writer:
                     return
                 try:
                     self.write(connection, f"{self.prefix}{serial}")
-                except (OSError, http.client.HTTPException):
+                except OSError, http.client.HTTPException:
                     connection.close()
                     wait_until(lambda: done.is_set() or self.node.is_listening(), "the node listens again")
 

@@ -96,7 +96,7 @@ def test_a_repeat_after_a_kill(cluster: ProcessCluster) -> None:
     def repeated() -> Reply | None:
         try:
             reply = other.ask("POST", "/v1/txn", {"then": [{"put": {"key": "a", "value": "1", "prev": True}}]}, headers=once)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
         return reply if reply.status == 200 else None
 

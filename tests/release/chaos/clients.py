@@ -192,7 +192,7 @@ class Client(threading.Thread):
                 return "not done", None
         try:
             answer = connection.ask(method, path, body, seconds)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             connection.close()
             return "unknown", None
         if answer.headers.get("connection", "").lower() == "close":

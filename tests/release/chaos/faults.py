@@ -10,7 +10,7 @@ from tests.release.chaos.mixed_versions import lead_with_each_version
 from tests.release.chaos.nodes import CURRENT_SOURCE, Node
 from tests.release.chaos.stage import Stage
 
-Fault: TypeAlias = Generator[float, None, None]
+Fault: TypeAlias = Generator[float]
 #: Maximum size of the cluster.
 JOINERS_COUNT = 2
 #: Probability that a fault affects the leader.

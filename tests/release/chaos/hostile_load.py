@@ -116,7 +116,7 @@ class Load:
             try:
                 while await self._exchange(number, reader, writer) and not self._is_over:
                     pass
-            except (OSError, EOFError, asyncio.TimeoutError):
+            except TimeoutError, OSError, EOFError:
                 self._figures.outcomes["no answer"] += 1
             finally:
                 writer.transport.abort()

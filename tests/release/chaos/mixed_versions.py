@@ -13,13 +13,13 @@ OPERATIONS_COUNT = 10
 _TIMEOUT_SECONDS = 30.0
 
 
-def lead_with_each_version(stage: Stage) -> Generator[float, None, None]:
+def lead_with_each_version(stage: Stage) -> Generator[float]:
     """Make one node of each version the leader, until every node has served clients. Yield the seconds to wait, like a fault."""
     for leader in {node.source: node for node in stage.nodes}.values():
         yield from _serve_under(leader, stage)
 
 
-def _serve_under(leader: Node, stage: Stage) -> Generator[float, None, None]:
+def _serve_under(leader: Node, stage: Stage) -> Generator[float]:
     deadline = time.monotonic() + _TIMEOUT_SECONDS
     term, since_ns, missing = None, 0, ["the transfer of the leadership"]
     while time.monotonic() < deadline:

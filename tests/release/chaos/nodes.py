@@ -169,7 +169,7 @@ class Node:
             return None
         try:
             return connection.ask(method, path, data, seconds)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
         finally:
             connection.close()

@@ -239,7 +239,7 @@ class _Worker:
         expires_at = time.monotonic() + TTL_SECONDS
         try:
             lease = (await result_of(client.lease(TTL_SECONDS))).id
-        except (hraft.Unavailable, hraft.OutcomeUnknown):
+        except hraft.Unavailable, hraft.OutcomeUnknown:
             return
         for key in (f"{model.DATA}leased{lease}", self._chance.choice(_KEYS)):
             with self._calling("leased-put", put=(key,), lease=lease, expires_at=expires_at) as call:

@@ -86,7 +86,7 @@ class Proxies:
                 for task in tasks:
                     task.cancel()
                 await asyncio.gather(*tasks, return_exceptions=True)
-        except (OSError, EOFError, ValueError, asyncio.CancelledError):
+        except OSError, EOFError, ValueError, asyncio.CancelledError:
             pass
         finally:
             for end in (writer, far):

@@ -46,7 +46,7 @@ def _logins(data: bytes) -> None:
     outcome: list[object] = []
     try:
         found = logins.user_of(data, "192.0.2.1")
-    except (LoginNeeded, LoginsBusy, TooManyLogins):
+    except LoginNeeded, LoginsBusy, TooManyLogins:
         return
     (found if isinstance(found, Deferred) else succeed(found)).addBoth(outcome.append)
     [user] = outcome

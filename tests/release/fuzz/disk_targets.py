@@ -38,7 +38,7 @@ def _log(data: bytes) -> None:
         before = disk.contents()
         try:
             found = _opened(disk).recover()
-        except (LogCorrupted, FormatUnknown):
+        except LogCorrupted, FormatUnknown:
             same(before, {path: disk.contents()[path] for path in before}, "files that were refused and yet changed")
             continue
         _check_recovered(disk, found)
@@ -166,7 +166,7 @@ def _identity(data: bytes) -> None:
         disk.put(f"{_PATH}/node.json", tried)
         try:
             found = directory.read_identity(disk, _PATH)
-        except (LogCorrupted, FormatUnknown):
+        except LogCorrupted, FormatUnknown:
             continue
         assert found is not None
         directory.write_identity(disk, _PATH, found)

@@ -107,7 +107,7 @@ class Server:
             response = connection.getresponse()
             text = response.read().decode()
             return json.loads(text) if "json" in response.getheader("Content-Type", "") else text
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
         finally:
             connection.close()

@@ -68,7 +68,7 @@ class Writers:
             if node.ask("POST", "/key", {key: value}, TIMEOUT_SECONDS).status == 200:
                 self.acknowledged[key] = value
                 return True
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             pass
         self.unknown.add(key)
         return False

@@ -91,7 +91,7 @@ def fork_during_calls():
                 total = client.increment(f"{key}/{os.getpid()}")
                 assert os.getpid() != PARENT or total == counts[key] + 1
                 counts[key] += 1
-            except (Closed, OutcomeUnknown):
+            except Closed, OutcomeUnknown:
                 assert os.getpid() != PARENT
 
     def go_on():
@@ -128,7 +128,7 @@ def patch_after_fork():
     """The order of `gunicorn --preload --worker-class gevent`. A socket of gevent works only in the thread that has opened it."""
     changes = []
     client.mirror(f"{KEY}/", on_change=changes.append).sync()
-    # Python 3.12 and later warn about a fork in a process with threads, which is the subject of this case.
+    # Python warns about a fork in a process with threads, which is the subject of this case.
     warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
     if not (child := os.fork()):
         from gevent import monkey

@@ -40,7 +40,7 @@ class Load:
                 if node.ask("PUT", f"/v1/kv/{key}", value.encode(), seconds=5.0).status == 200:
                     self._favourite = node
                     return True
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 continue
         return False
 

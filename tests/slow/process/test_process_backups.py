@@ -43,7 +43,7 @@ class Writing:
             try:
                 if self._node.set(key, "x" * 500).status == 200:
                     self.acknowledged.append(key)
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 continue
 
 

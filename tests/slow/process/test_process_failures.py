@@ -65,7 +65,7 @@ def acknowledged_writes(cluster: ProcessCluster, threads_count: int, stop: threa
                     if node.set(f"key-{number}-{serial}", str(serial)).status == 200:
                         acknowledged[f"key-{number}-{serial}"] = str(serial)
                         break
-                except (OSError, http.client.HTTPException):
+                except OSError, http.client.HTTPException:
                     time.sleep(0.02)
 
     with ThreadPoolExecutor(threads_count) as pool:

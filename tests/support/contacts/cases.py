@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from itertools import product
 from typing import NamedTuple
@@ -30,7 +29,6 @@ UNNOTICEABLE = ("watch", "observer", *SILENT_MIRRORS)
 
 FUNCTIONS = ("def", "async def")
 MOMENTS = ("after a fork", "when the child has connected", "without a fork")
-TIMEOUTS = ("a timeout",) if sys.version_info >= (3, 11) else ()
 
 
 class Case(NamedTuple):
@@ -89,7 +87,7 @@ CASES = [
     *each(WITH_ASYNCIO, WITH_CALLBACK, "callback_shuts_down"),
     *each(WITH_ASYNCIO, EACH_CALLBACK, "callback_cancels_other_tasks", FUNCTIONS),
     *each(DRIVERS, EACH_CALLBACK, "callback_awaits", ["a call"]),
-    *each(WITH_ASYNCIO, EACH_CALLBACK, "callback_awaits", ["a future", *TIMEOUTS]),
+    *each(WITH_ASYNCIO, EACH_CALLBACK, "callback_awaits", ["a future", "a timeout"]),
     *each(WITH_REACTOR, EACH_CALLBACK, "callback_awaits", ["a Deferred", "a failing Deferred"]),
     *each(["twisted on asyncio"], WITH_CALLBACK, "callback_awaits", ["all in turn"]),
 ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import yaml
@@ -33,7 +33,7 @@ class FakeCertificate:
     """Ends a day after the epoch began."""
 
     name = "HTTPS"
-    expiry = Expiry(datetime(1970, 1, 2, tzinfo=timezone.utc), "the certificate in a")
+    expiry = Expiry(datetime(1970, 1, 2, tzinfo=UTC), "the certificate in a")
     error = "b\udcff"
 
 

@@ -12,12 +12,9 @@ from itertools import pairwise
 from threading import current_thread, main_thread
 from traceback import walk_tb
 from types import CodeType
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def without_exit(call: Callable[[], T]) -> T:
+def without_exit[T](call: Callable[[], T]) -> T:
     """Return the result of `call`, which runs code of the application's model. Raise ValueError if that code exits.
 
     Signal handlers run only in the main thread. There, an exit counts as the model's only if a second call exits at the same

@@ -3,7 +3,7 @@
 import itertools
 import json
 from dataclasses import dataclass
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -23,7 +23,7 @@ Days = Annotated[timedelta, if_type(int, lambda days: timedelta(days=days))]
 Octal = Annotated[int, if_type(str, lambda digits: int(digits, 8))]
 Origins = Annotated[list[str], BeforeValidator(lambda value: value.split(",") if isinstance(value, str) else value or [])]
 Ports = Annotated[list[int], if_type(int, lambda port: [port])]
-InUtc = Annotated[datetime, if_type(datetime, lambda value: value.replace(tzinfo=timezone.utc))]
+InUtc = Annotated[datetime, if_type(datetime, lambda value: value.replace(tzinfo=UTC))]
 NamedByValue = Annotated[dict[str, int], BeforeValidator(lambda value: {repr(value): 1})]
 
 
