@@ -16,8 +16,8 @@ export function parsed(text) {
   }
 }
 
-// Return whether a text is a JSON object or array, or begins like one. `[News]` and `{name}` do not.
-export const looksLikeJson = (text) => /^\s*(\{\s*"|\[\s*["{[])/.test(text) || parsed(text) instanceof Object;
+// Return whether a text is a JSON object or array, or begins like one. `[News]`, `{name}` and `{price:.2f}` do not.
+export const looksLikeJson = (text) => /^\s*(\{\s*(["']|\w+:\s)|\[\s*(["'{[]|-?[\d.]+\s*,))/.test(text) || parsed(text) instanceof Object;
 
 // Indent valid JSON by moving only its white space. `JSON.stringify` would round numbers, and reorder or drop fields. A byte
 // order mark and a final line break stay where they are.

@@ -127,10 +127,14 @@ def test_the_waiters_of_a_lock_are_named_in_their_order(node, tab, width):
     # The leases are granted in the opposite order, so the order of the keys is not that of the queue.
     leases = [node.ask("POST", "/v1/leases", {"ttl": 600}).json()["id"] for _ in range(13)]
     for number, lease in enumerate(reversed(leases)):
-        put(node, f"deploy/lock-{lease:016x}?lease={lease}", {"host": EVIL, "user": "ada", "process_id": number})
+        put(
+            node,
+            f"deploy/lock-{lease:016x}?lease={lease}",
+            {"host": EVIL, "user": "ada", "process_id": number, "description": "build"},
+        )
     tab.page.click("#to-locks")
     tab.wait_for("#lock-list", "and 2 more")
-    expected = [f"ada on {EVIL} (process {number})" for number in range(1, 11)]
+    expected = [f"ada on {EVIL} (process {number}): build" for number in range(1, 11)]
     assert expected == tab.page.locator("#lock-list li").all_text_contents()
     assert width == tab.page.evaluate("document.documentElement.scrollWidth")
     tab.picture(f"waiters-{width}")
@@ -146,6 +150,8 @@ def test_an_opened_lease_follows_its_keys(node, tab):
     tab.wait_for("#lease-list", "remaining")
     put(node, f"later?lease={lease}", b"")
     tab.wait_for("#lease-list", "later")
+    tab.page.click("#lease-list button")
+    assert "remaining" not in tab.text("#lease-list")
 
 
 def test_a_job_beyond_the_listed_locks_is_not_called_idle(node, tab):

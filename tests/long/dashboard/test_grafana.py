@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import time
 from contextlib import suppress
 from urllib.parse import urlencode
 from urllib.request import urlopen
@@ -34,17 +33,14 @@ def prometheus(cluster):
 
 
 def shown(prometheus, title):
-    """Return the last value of each series of a panel by its legend, as Grafana's calculation `lastNotNull` does."""
+    """Return the value of each series of a panel by its legend."""
     [target] = TOP_ROW[title]["targets"]
     query = {"query": target["expr"].replace("$job", "hraft").replace("$cluster", "main")}
-    path = "query"
-    if not target.get("instant"):
-        path = "query_range"
-        query |= {"start": time.time() - 3600, "end": time.time(), "step": 1}
-    with suppress(OSError), urlopen(f"http://{prometheus}/api/v1/{path}?{urlencode(query)}") as response:
+    assert target.get("instant"), "a range query would show the last value of the past hour"
+    with suppress(OSError), urlopen(f"http://{prometheus}/api/v1/query?{urlencode(query)}") as response:
         label = target["legendFormat"].strip("{}")
         result = json.load(response)["data"]["result"]
-        return {each["metric"].get(label, label): float((each.get("value") or each["values"][-1])[1]) for each in result}
+        return {each["metric"].get(label, label): float(each["value"][1]) for each in result}
     return None  # Prometheus is still starting.
 
 

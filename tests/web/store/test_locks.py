@@ -84,5 +84,5 @@ class LocksTests(WireTestCase):
         self.assertEqual((6, [0, 1]), (expected["count"], [each["waiting_count"] for each in expected["locks"]]))
         self.node.put(Set(b"other", b""))
         with mock.patch("hraft.web.store.locks.STEP_KEYS_COUNT", 2):
-            found = msgspec.json.decode(run_to_completion(_listed(self.node.state_machine, b"", 2)).body)
+            found = msgspec.json.decode(run_to_completion(_listed(self.node.state_machine, b"", 2, False)).body)
         self.assertEqual((6, expected["locks"]), (found["count"], found["locks"]))
