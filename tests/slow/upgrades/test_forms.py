@@ -20,6 +20,8 @@ from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness
 NOT_FROM_REQUESTS = {"User.index is not 0", "Once.line is not b''", "Put.only_live is not False"}
 #: Commands are generated only for the levels that a cluster reaches by itself. `ROUTE_FORMS` has the requests for these commands.
 OF_JOURNALS = (EnableHistory, EraseHistory)
+#: Only the dashboard of the same version uses this route, and other nodes take no part in it.
+OWN_PAGE_ONLY = "/dashboard/locks"
 ETCD_MESSAGES = {call.name: call.message for call in (*CALLS, *USER_CALLS, *LOCK_CALLS)}
 
 
@@ -74,6 +76,7 @@ def test_each_route_is_in_a_form_with_all_its_parameters_headers_and_fields(rout
     assert [] == [
         f"{route.method} {route.path}: {part}"
         for route in routes
+        if route.path != OWN_PAGE_ONLY
         for part in declared_parts(route)
         if (route.handler, part) not in used
     ]
