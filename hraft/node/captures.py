@@ -126,7 +126,7 @@ class Captures:
         self, state_machine: StateMachine, method: Method, run_in_thread: RunInThread
     ) -> Deferred[Iterable[bytes]]:
         result: Iterable[bytes] = getattr(state_machine, method)()
-        if isinstance(result, list | tuple):
+        if isinstance(result, (list, tuple)):
             return succeed(list(result))
         if is_store(state_machine) or method == "canonical_lines":
             return succeed(result)
