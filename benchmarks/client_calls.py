@@ -12,7 +12,7 @@ import os
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -64,6 +64,10 @@ class Hraft:
     async def put(self, key: bytes) -> None:
         await self.client.put(key, VALUE)
 
+    async def put_in_transaction(self, keys: Sequence[bytes]) -> None:
+        put = import_module("hraft").Put
+        await self.client.txn(then=[put(key, VALUE) for key in keys])
+
     async def get(self, key: bytes) -> Any:
         return (await self.client.get(key)).value
 
@@ -94,6 +98,10 @@ class Blocking(Hraft):
 
     async def put(self, key: bytes) -> None:
         self.client.put(key, VALUE)
+
+    async def put_in_transaction(self, keys: Sequence[bytes]) -> None:
+        put = import_module("hraft").Put
+        self.client.txn(then=[put(key, VALUE) for key in keys])
 
     async def get(self, key: bytes) -> Any:
         return self.client.get(key).value
@@ -128,6 +136,9 @@ class Aetcd(Hraft):
             login = {"username": os.environ["HRAFT_USER"], "password": os.environ["HRAFT_PASSWORD"]}
         self.client = import_module("aetcd").Client("127.0.0.1", port, **login, options=_GRPC_OPTIONS)
         await self.client.connect()
+
+    async def put_in_transaction(self, keys: Sequence[bytes]) -> None:
+        await self.client.transaction([], [self.client.transactions.put(key, VALUE) for key in keys], [])
 
     async def increment(self, key: bytes) -> Any:
         """etcd has no counters: compare, write, and repeat with the value that a failed attempt has read."""

@@ -27,6 +27,7 @@ SHORT_LIST_PREFIX, SHORT_LIST_COUNT = LISTED_PREFIX + b"00", 10_000
 _MIN_CALLS_COUNT = 3
 _TASKS_COUNT = 64
 _ARRIVALS_PER_SECOND = 40
+_TRANSACTIONS_COUNT, _PUTS_COUNT = 16, 125
 #: Single calls pause for a random time up to this, so that they do not keep step with the timers of the nodes.
 _PAUSE_SECONDS = 0.02
 
@@ -160,6 +161,13 @@ class _Rows:
 
         return await self._one_at_a_time(call)
 
+    async def write_keys(self) -> list[float]:
+        transactions = [
+            [b"%b-written/%d/%d" % (self.key, transaction, number) for number in range(_PUTS_COUNT)]
+            for transaction in range(_TRANSACTIONS_COUNT)
+        ]
+        return await self._one_at_a_time(lambda: asyncio.gather(*map(self.leader.put_in_transaction, transactions)))
+
     async def lock(self) -> list[float]:
         return await self._take_and_release(self.leader.lock)
 
@@ -220,6 +228,7 @@ ROWS = {
     "increment": _Rows.increment,
     "a write reaches a mirror at a follower": _Rows.mirror,
     f"list {SHORT_LIST_COUNT:,} keys": _Rows.list_keys,
+    f"write {_TRANSACTIONS_COUNT * _PUTS_COUNT:,} keys in transactions": _Rows.write_keys,
     "take and release a lock; etcd grants a lease": _Rows.lock,
     "take and release a lock; etcd reuses a lease": _Rows.lock_with_reused_lease,
     "first put of a new client": _Rows.new_client,
