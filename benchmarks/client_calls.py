@@ -258,7 +258,7 @@ def _start(client: str, work: Coroutine[Any, Any, None]) -> object:
     return asyncio.ensure_future(_or_end(work))
 
 
-class _Countdown:
+class Countdown:
     """Can be awaited until `step` was called so many times."""
 
     def __init__(self, client: str) -> None:
@@ -294,6 +294,12 @@ class _Countdown:
 # --- measuring --------------------------------------------------------------------------------------
 
 
+def exact_cpu_seconds(pids: Sequence[int]) -> float:
+    """Return the CPU time of other processes. /proc would count in steps of 10 ms."""
+    # The clock of another process has this id on Linux (clock_getcpuclockid).
+    return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
+
+
 class _Meter:
     """Measures between the ends of two calls, after a warm-up. Then it prints the result and ends the process."""
 
@@ -305,8 +311,7 @@ class _Meter:
         self._calls_count = 0
 
     def _clocks(self) -> tuple[float, float, float]:
-        # The clock of another process has this id on Linux (clock_getcpuclockid). /proc would count in steps of 10 ms.
-        return time.monotonic(), time.process_time(), sum(time.clock_gettime(~pid << 3 | 2) for pid in self._job.pids)
+        return time.monotonic(), time.process_time(), exact_cpu_seconds(self._job.pids)
 
     async def repeat(self, call: Callable[[], Awaitable[None]]) -> None:
         while True:
@@ -336,7 +341,7 @@ async def _begin(job: Job, tasks: list[object]) -> None:
     shared, key = await _connected(job), job.name.encode()
     sums: set[int] = set()
     holders: list[int] = []
-    countdown = _Countdown(job.client)
+    countdown = Countdown(job.client)
 
     async def call(client: Hraft, number: int) -> None:
         if job.call == "put":

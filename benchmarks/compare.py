@@ -135,7 +135,7 @@ def compare(arguments: argparse.Namespace) -> None:
     latency_rows: list[latencies.Latency] = []
     with tempfile.TemporaryDirectory(dir=arguments.directory) as folder, closing(Network(arguments.round_trip_ms)) as network:
         network.calibrate()
-        systems = list(_systems(arguments, Path(folder)))
+        systems = list(systems_of(arguments, Path(folder)))
         try:
             for system in systems:
                 system.cacert = certificates.ca() if arguments.tls else None
@@ -187,7 +187,8 @@ def compare(arguments: argparse.Namespace) -> None:
         Path(arguments.json).write_text(json.dumps(document, indent=1), "utf-8")
 
 
-def _systems(arguments: argparse.Namespace, folder: Path) -> Iterator[System]:
+def systems_of(arguments: argparse.Namespace, folder: Path) -> Iterator[System]:
+    """Yield the systems that --systems names, each with its own subfolder. They are not started yet."""
     reactor = arguments.reactor
     for name in arguments.systems.split(","):
         place = folder / name.replace("/", "-")

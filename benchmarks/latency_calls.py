@@ -54,7 +54,7 @@ class _HraftClient(Hraft):
         return self.lock(name)
 
 
-class _EtcdClient(Aetcd):
+class EtcdClient(Aetcd):
     """Its locks use etcd's lock service, which has a queue, as hraft's locks do."""
 
     _lease_id = 0
@@ -94,8 +94,8 @@ class _EtcdClient(Aetcd):
         await call(request.SerializeToString(), metadata=self.client.metadata)
 
 
-async def _connect(job: Job, port: int) -> _HraftClient | _EtcdClient:
-    client = _EtcdClient() if job.has_etcd_client else _HraftClient()
+async def _connect(job: Job, port: int) -> _HraftClient | EtcdClient:
+    client = EtcdClient() if job.has_etcd_client else _HraftClient()
     await client.connect(port)
     return client
 
@@ -111,9 +111,9 @@ class _Rows:
     """Each public method measures one row, and returns the durations of its calls in seconds."""
 
     job: Job
-    leader: _HraftClient | _EtcdClient
+    leader: _HraftClient | EtcdClient
     #: This client never writes, because an hraft client that writes moves to the leader.
-    follower: _HraftClient | _EtcdClient
+    follower: _HraftClient | EtcdClient
     key: bytes
 
     async def put(self) -> list[float]:

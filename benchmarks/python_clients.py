@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
+from itertools import batched
 
 from benchmarks import client_calls, logins
 from benchmarks.client_calls import LISTED_COUNT, LISTED_PREFIX, VALUE, Job, Rate
@@ -100,13 +101,17 @@ def _run(system: System, job: Job) -> Rate | None:
     return Rate(**json.loads(ended.stdout))
 
 
-def fill(system: System, keys_count: int) -> None:
-    """Write the keys of the list, with a request that both systems have. This is not measured, so it bypasses the delay."""
+def fill(system: System, keys_count: int, prefix: bytes = LISTED_PREFIX) -> int:
+    """Write numbered keys with a request that both systems have, and return the revision of the first write.
+
+    This is not measured, so it bypasses the delay.
+    """
     system.log_in()
     connection = system.connect(system.listening_ports[system.port], 60)
     value = base64.b64encode(VALUE).decode()
-    for first in range(0, keys_count, 100):
-        keys = (base64.b64encode(LISTED_PREFIX + b"%06d" % number).decode() for number in range(first, first + 100))
+    revisions = []
+    for numbers in batched(range(keys_count), 100, strict=False):
+        keys = (base64.b64encode(prefix + b"%06d" % number).decode() for number in numbers)
         connection.request(
             "POST",
             "/v3/kv/txn",
@@ -114,9 +119,12 @@ def fill(system: System, keys_count: int) -> None:
             system.headers,
         )
         response = connection.getresponse()
-        if response.read() and response.status != 200:
+        body = response.read()
+        if response.status != 200:
             raise SystemExit(f"{system.name} has refused the keys of the list with {response.status}")
+        revisions.append(int(json.loads(body)["header"]["revision"]))
     connection.close()
+    return revisions[0]
 
 
 def ratios(rows: Sequence[ClientRow]) -> dict[str, dict[str, float]]:
