@@ -6,10 +6,10 @@ import pytest
 
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.raft.types import EntryKind
-from hraft.simulation.__main__ import run
 from hraft.simulation.machine.world import World
 from hraft.simulation.machine.world_config import Selection
 from tests.support.upgrades import writing_at_level
+from tests.worlds.__main__ import run
 
 
 def is_below_the_level(entry):
