@@ -289,7 +289,9 @@ class Work:
 def select(pattern: str) -> list[Work]:
     """Return the work whose rows match a regular expression."""
     try:
-        matches = re.compile(pattern).search
+        re.compile(pattern)
+        # A match must not begin inside a word, or "lock" would select each row of BlockingClient.
+        matches = re.compile(rf"(?<![^\W_])(?:{pattern})").search
     except re.PatternError as error:
         raise SystemExit(f"--only: {pattern!r} is not a regular expression: {error}") from None
     selected = []

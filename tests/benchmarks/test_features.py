@@ -66,6 +66,7 @@ class RecordingWorker:
 @needs_library("celery")
 @needs_library("limits")
 @needs_library("openfeature")
+@pytest.mark.slow
 class TestRows:
     @pytest.fixture
     def features(self):
