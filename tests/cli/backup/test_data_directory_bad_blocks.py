@@ -1,13 +1,14 @@
 """The offline tools treat an unreadable block as damage, and name its file."""
 
 import errno
+import gzip
 import io
 import os
 from pathlib import Path
 
 import pytest
 
-from hraft.cli.backup.backup_reading import copy_original
+from hraft.cli.backup.backup_reading import _copy_uncompressed
 from hraft.errors import LogCorrupted
 from hraft.kv.commands import Set, encode_command
 from tests.cli.offline_samples import Made, run
@@ -68,7 +69,7 @@ def test_restore_names_an_unreadable_backup(made, monkeypatch, tmp_path):
     assert not (tmp_path / "new").exists()
 
 
-@pytest.mark.parametrize("readable", [b"", b'{"format":1', b'{"format":1}\n'])
+@pytest.mark.parametrize("readable", [b"", b'{"format":1', b'{"format":1}\n', gzip.compress(b'{"format":1}\n', mtime=0)[:-8]])
 def test_an_unreadable_stream_is_named(readable):
     class Failing(io.BytesIO):
         def readinto(self, buffer):
@@ -77,4 +78,4 @@ def test_an_unreadable_stream_is_named(readable):
             raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     with pytest.raises(LogCorrupted, match="stdin has an unreadable block"):
-        copy_original(io.BufferedReader(Failing(readable)), io.BytesIO(), "stdin")
+        _copy_uncompressed(io.BufferedReader(Failing(readable)), io.BytesIO(), "stdin")
