@@ -177,11 +177,17 @@ def place_of(http_address: str) -> str:
     return http_address.partition("://")[2] or http_address
 
 
-def is_loopback(listening: Address | Endpoint) -> bool:
+def is_loopback(listening: Address | Endpoint | str) -> bool:
     """Return whether only processes on this machine can connect to the address, as far as its text shows.
 
-    Host names are not resolved. An endpoint string counts only if it is a Unix socket.
+    Host names are not resolved. An endpoint string counts only if it is a Unix socket. A string is parsed as host:port, and
+    does not count if it is invalid.
     """
+    if isinstance(listening, str):
+        try:
+            listening = parse_address(listening)
+        except BadAddress:
+            return False
     if isinstance(listening, Endpoint):
         return listening.kind == "unix"
     host = listening.host

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from ipaddress import ip_address
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -15,7 +14,7 @@ from hraft.client.drivers.blocking import BlockingDriver
 from hraft.client.drivers.interface import NoResponse
 from hraft.client.drivers.tls import TlsFiles
 from hraft.errors import BadAddress, HraftError
-from hraft.net.addresses import check_not_only_port
+from hraft.net.addresses import check_not_only_port, is_loopback
 
 #: The most keys to request from etcd in one page. It is small, because each key with its value can be 1.5 MiB.
 _PAGE_KEYS_COUNT: Final = 100
@@ -103,16 +102,9 @@ def url_of(address: str, has_certificates: bool, has_password: bool) -> str:
     if has_password and parts.scheme == "http":
         if has_certificates:
             raise BadAddress(f"{url} would get the password in plain text; use https://, or pass no certificates for etcd")
-        if not has_scheme and not _is_loopback(parts.hostname):
+        if not has_scheme and not is_loopback(parts.netloc if parts.port else f"{parts.netloc}:80"):
             raise BadAddress(f"{address} would get the password in plain text; use https://{address}, or confirm with {url}")
     return parts.geturl()
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 def driver_for(url: str, cacert: str | None, cert: str | None, key: str | None) -> BlockingDriver:
