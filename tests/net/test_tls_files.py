@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from pathlib import Path
 from textwrap import indent
 
@@ -20,6 +19,7 @@ from tests.support import certificates
 FIRST, SECOND = (Path(certificates.ca(name)).read_text() for name in ("ca", "other"))
 OWN = certificates.node("localhost")
 KEY = Path(OWN.key).read_text()
+NOW = read_certificates("cert", OWN.certificate)[0].not_valid_before_utc.timestamp()
 BOTH = FIRST + SECOND
 CLIENTS = (AsyncioClient, BlockingClient, TwistedClient)
 URL = "https://localhost:1"  # No test connects.
@@ -53,7 +53,7 @@ UNUSABLE = {
 
 def check_refused(path: Path, reason: str, cacert: str | None = None, cert: str | None = None, key: str | None = None) -> None:
     with pytest.raises(CertificateUnusable, match=reason) as refusal:
-        load(CertificateFiles(cert, key, cacert), (), time.time())
+        load(CertificateFiles(cert, key, cacert), (), NOW)
     assert str(path) in str(refusal.value)
     for kind in CLIENTS:
         with pytest.raises(CertificateUnusable, match=reason) as refusal:
@@ -65,7 +65,7 @@ def check_refused(path: Path, reason: str, cacert: str | None = None, cert: str 
 def test_no_authority_is_left_out(tmp_path: Path, kind: str) -> None:
     path = tmp_path / "ca.pem"
     path.write_bytes(USABLE[kind])
-    authorities = load(CertificateFiles(authorities=str(path)), (), time.time()).authorities
+    authorities = load(CertificateFiles(authorities=str(path)), (), NOW).authorities
     assert 2 == len({each.to_cryptography() for each in authorities})
     assert 2 == len(set(read_certificates("ca", str(path))))
     assert 2 == TlsFiles(str(path), None, None, {}).contexts().ordinary.cert_store_stats()["x509_ca"]
@@ -90,7 +90,7 @@ def test_a_certificate_and_key_from_windows_are_accepted(tmp_path: Path) -> None
     cert, key = tmp_path / "cert", tmp_path / "key"
     cert.write_text(Path(OWN.certificate).read_text(), "utf-8-sig", newline="\r\n")
     key.write_text(KEY, "utf-8-sig", newline="\r\n")
-    load(CertificateFiles(str(cert), str(key)), (), time.time())
+    load(CertificateFiles(str(cert), str(key)), (), NOW)
     TlsFiles(None, str(cert), str(key), {}).check()
 
 
