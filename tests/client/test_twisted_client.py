@@ -18,6 +18,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request
 
 from hraft import TwistedClient
+from hraft.client.drivers.interface import HttpRequest
 from hraft.client.errors import Closed, OutcomeUnknown
 from tests.support import certificates
 from tests.support.fake_cluster import FakeCluster, RequestBody
@@ -108,7 +109,7 @@ async def test_close_leaves_nothing_in_the_reactor_if_the_node_is_slow_to_end_tl
         url, before = f"https://127.0.0.1:{server.getsockname()[1]}", {*reactor.getReaders(), *reactor.getDelayedCalls()}
         client = TwistedClient(url, cacert=certificates.ca())
         driver, accepted = client._caller.driver, deferToThread(respond)
-        stream = await driver.send("GET", url, {}, None, PATIENCE_SECONDS)
+        stream = await driver.send(HttpRequest("GET", url, {}, None, PATIENCE_SECONDS))
         with await accepted:
             if ending == "closed watch":
                 stream.close()

@@ -45,9 +45,9 @@ class _Driver(SimulatedDriver):
         #: The connections of all watches that a node has accepted.
         self.watches = []
 
-    async def send(self, method, url, *arguments, **options):
-        stream = await super().send(method, url, *arguments, **options)
-        if "/v1/watch" in url and stream.status == 200:
+    async def send(self, request):
+        stream = await super().send(request)
+        if "/v1/watch" in request.url and stream.status == 200:
             self.watches.append(stream._connection)
         return stream
 

@@ -11,7 +11,7 @@ import msgspec
 from hraft.cli.printing import Printing
 from hraft.cli.store.progress import progress
 from hraft.client.drivers.blocking import BlockingDriver
-from hraft.client.drivers.interface import NoResponse
+from hraft.client.drivers.interface import HttpRequest, NoResponse
 from hraft.client.drivers.tls import TlsFiles
 from hraft.errors import BadAddress, HraftError
 from hraft.net.addresses import check_not_only_port, is_loopback
@@ -191,7 +191,7 @@ class Etcd:
         body = bytearray()
         try:
             url = f"{self._url}/v3/{call}"
-            stream = await self._driver.send("POST", url, headers, msgspec.json.encode(members), _TIMEOUT_SECONDS)
+            stream = await self._driver.send(HttpRequest("POST", url, headers, msgspec.json.encode(members), _TIMEOUT_SECONDS))
             while piece := await stream.read(_TIMEOUT_SECONDS):
                 body += piece
         except NoResponse as error:

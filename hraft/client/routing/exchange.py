@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from hraft.client.credentials import Credentials
-from hraft.client.drivers.interface import NoResponse, NotSent
+from hraft.client.drivers.interface import HttpRequest, NoResponse, NotSent
 from hraft.client.errors import BadResponse
 from hraft.client.routing.hedges import Hedge
 from hraft.client.routing.key_paths import KeyPaths
@@ -117,7 +117,7 @@ class Exchanger:
         if scope.is_background and request.is_streamed:
             silence_seconds = self._overload.watch_seconds(url, now, deadline) or silence_seconds
         stream = await self._driver.send(
-            request.method, target, headers, request.body, silence_seconds, scope, patience, request.is_renewal
+            HttpRequest(request.method, target, headers, request.body, silence_seconds, scope, patience, request.is_renewal)
         )
         # A node that was slow to send the headers will be slow to send the body, so allow as much time for each piece of the
         # body.

@@ -16,12 +16,13 @@ from importlib import import_module
 
 import pytest
 import pytest_twisted
+from msgspec.structs import replace
 from twisted.internet import defer, reactor, tcp
 from twisted.internet.task import deferLater
 
 from hraft import AsyncioClient, BlockingClient, Closed, LockLost, LockTimeout, OutcomeUnknown, TwistedClient
 from hraft.client.drivers import blocking, network_errors
-from hraft.client.drivers.interface import OWN_CONNECTION, NoResponse, NotSent, ResponseLost
+from hraft.client.drivers.interface import OWN_CONNECTION, HttpRequest, NoResponse, NotSent, ResponseLost
 from hraft.client.drivers.uwsgi import forbidding_threads
 from hraft.client.recipes import acquisition
 from hraft.client.recipes.lease_keeper import LeaseKeeper
@@ -104,10 +105,11 @@ class Stall:
     def divert(self, driver, is_chosen):
         """Stall the first request for which `is_chosen(method, url, headers)` is true. No timeout ends that request early."""
 
-        async def send(method, url, headers, body, timeout_seconds, scope, patience=None, is_urgent=False):
-            if not is_chosen(method, url, headers) or not unused.acquire(blocking=False):
-                return await send_really(method, url, headers, body, timeout_seconds, scope, patience, is_urgent)
-            stream = await recording(send_really(method, self.url, headers, body, PATIENCE_SECONDS, scope, lambda: 0))
+        async def send(request):
+            if not is_chosen(request.method, request.url, request.headers) or not unused.acquire(blocking=False):
+                return await send_really(request)
+            stalling = replace(request, url=self.url, timeout_seconds=PATIENCE_SECONDS, patience=lambda: 0, is_urgent=False)
+            stream = await recording(send_really(stalling))
             read_really = stream.read
 
             async def read(timeout_seconds):
@@ -326,7 +328,9 @@ async def test_close_ends_a_watch(hraft_node, kind, stall, closed):
 async def test_a_driver_reports_a_timeout_with_its_own_error(kind, stall, headers):
     async def program(client, driver):
         with pytest.raises(NotSent if stall.phase in BEFORE_SENDING else NoResponse) as caught:
-            stream = await driver.send("GET", stall.url, headers, None, PATIENCE_SECONDS if stall.phase == "body" else 0.05)
+            stream = await driver.send(
+                HttpRequest("GET", stall.url, headers, None, PATIENCE_SECONDS if stall.phase == "body" else 0.05)
+            )
             with closing(stream):
                 await stream.read(0.01)
         stall.left.set()
@@ -404,7 +408,7 @@ def test_the_exception_of_a_signal_handler_reaches_the_program_while_a_request_i
     monkeypatch.setattr(blocking.BlockingDriver, "_connect", connect)
     monkeypatch.setattr(blocking, "CONNECT_TIMEOUT_SECONDS", PATIENCE_SECONDS)
     with BlockingClient(stall.url, cacert=certificates.ca()) as client, pytest.raises(kind) as caught:
-        blocking.run(client._wrapped._scope.driver.send("GET", stall.url, {}, None, PATIENCE_SECONDS))
+        blocking.run(client._wrapped._scope.driver.send(HttpRequest("GET", stall.url, {}, None, PATIENCE_SECONDS)))
     assert raised is caught.value
 
 

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import closing, suppress
 
 import pytest
+from msgspec.structs import replace
 
 from hraft import Credentials, Unavailable
 from hraft.client.drivers.interface import CONNECT_TIMEOUT, NoResponse, NotSent
@@ -25,9 +26,9 @@ class Scene:
         self.begin_with(self.node)
         send = self.driver.send
 
-        def noting(method, url, *rest):
-            self.paths.append("/" + url.split("/", 3)[3])
-            return send(method, url, *rest)
+        def noting(request):
+            self.paths.append("/" + request.url.split("/", 3)[3])
+            return send(request)
 
         self.driver.send = noting
 
@@ -155,10 +156,10 @@ def test_after_an_overload_a_client_still_gets_past_two_silent_nodes(scene):
 
 
 def test_a_node_that_has_refused_a_probe_is_probed_again_when_it_is_back(scene):
-    async def send_or_fail(method, url, *rest):
-        if url.startswith(restarted) and not is_back:
+    async def send_or_fail(request):
+        if request.url.startswith(restarted) and not is_back:
             raise NotSent("connection refused")
-        return await send(method, url, *rest)
+        return await send(request)
 
     scene.run(_keep_lease(scene.client, leases := [], ttl_seconds=30))
     caller, is_back = scene.client._caller, False
@@ -175,10 +176,10 @@ def test_a_node_that_has_refused_a_probe_is_probed_again_when_it_is_back(scene):
 
 
 def test_a_renewal_whose_connection_is_lost_stays_with_the_only_node_that_responds(scene):
-    async def noting(method, url, *rest):
-        if "keepalive" in url:
-            renewals.append(url)
-        return await send(method, url, *rest)
+    async def noting(request):
+        if "keepalive" in request.url:
+            renewals.append(request.url)
+        return await send(request)
 
     scene.run(_keep_lease(scene.client, leases := [], ttl_seconds=9))
     scene.fleet.routes.work_seconds = lambda node: 0 if node is scene.node else 100
@@ -237,13 +238,13 @@ def test_mirrors_that_lose_their_connections_do_not_connect_at_the_same_moment(s
 
 
 def test_a_renewal_stays_with_a_node_that_responds_but_has_no_time_for_a_new_connection(scene):
-    async def stall_once(method, url, *rest):
-        if url.endswith("/keepalive"):
-            renewals.append(url)
+    async def stall_once(request):
+        if request.url.endswith("/keepalive"):
+            renewals.append(request.url)
             if len(renewals) == 1:
                 await scene.client.get("a")
                 raise NotSent(CONNECT_TIMEOUT, has_timed_out=True)
-        return await send(method, url, *rest)
+        return await send(request)
 
     renewals, send, scene.driver.send = [], scene.driver.send, stall_once
     scene.run(_keep_lease(scene.client, leases := []))
@@ -440,10 +441,10 @@ def test_after_a_hedge_has_won_renewals_and_watches_leave_the_silent_node(scene,
 
 
 def test_the_hedge_of_a_read_does_not_get_another_key_from_a_proxy_that_tidies_paths(scene):
-    def send_through_proxies(method, url, *rest):
-        if not url.startswith(direct_url):
-            url = url.replace("/v1/kv//", "/v1/kv/")
-        return send(method, url, *rest)
+    def send_through_proxies(request):
+        if not request.url.startswith(direct_url):
+            request = replace(request, url=request.url.replace("/v1/kv//", "/v1/kv/"))
+        return send(request)
 
     async def read():
         pairs.append(await scene.client._scoped(scene.client._scope.child(is_background=True, within_seconds=4.5)).get(key))
