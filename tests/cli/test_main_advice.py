@@ -63,7 +63,7 @@ def test_a_command_after_elect_gets_no_advice_about_values():
 
 
 def test_a_value_that_cannot_be_a_path_is_stored_without_a_warning():
-    client = DoubleClient(put=SimpleNamespace(version=1))
+    client = DoubleClient(put=SimpleNamespace(key=b"a", revision=1, version=1))
     result, _ = run(client, "put", "a", "@\0")
     assert (b"a", b"@\0") == client.asked[0][1]
     assert "" == result.stderr

@@ -84,3 +84,26 @@ def test_a_long_key_does_not_widen_the_table(monkeypatch: pytest.MonkeyPatch) ->
     _, first, long, other, last = out.getvalue().splitlines()
     assert (80, 80, 52) == (len(first), len(other), len(last))
     assert f"{'k' * 1024}  2         v" == long
+
+
+def _report_everything(printing: Printing) -> None:
+    printing.result({"id": 1}, "first", "second")
+    printing.confirmation({"revision": 2}, "revision 2")
+    printing.listing([{"key": "a"}], ("KEY",), [("a",)])
+    printing.remark("all is well")
+    printing.error("Refused", "no room", keys=["a"])
+    printing.hint("to make room:", "hraft del a")
+
+
+def test_text_in_a_pipe_has_no_confirmation(capsys):
+    _report_everything(Printing(False))
+    out, errors = capsys.readouterr()
+    assert out.splitlines() == ["first", "second", "a", "all is well"]
+    assert errors.splitlines() == ["hraft: no room", "hraft: to make room:", "  hraft del a"]
+
+
+def test_json_has_no_remarks_or_hints(capsys):
+    _report_everything(Printing(True))
+    out, errors = capsys.readouterr()
+    assert out.splitlines() == ['{"id": 1}', '{"revision": 2}', '{"key": "a"}']
+    assert json.loads(errors) == {"error": "Refused", "detail": "no room", "keys": ["a"]}

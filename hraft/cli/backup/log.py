@@ -41,14 +41,12 @@ def verify(session: Session, directory: str) -> None:
         contents = read_contents(path)
     verdicts, printing = diagnose_contents(contents), session.printing
     for verdict in verdicts:
-        if printing.is_json:
-            printing.document({"damage": verdict.is_damage, "problem": verdict.problem, "advice": verdict.advice})
-        else:
-            printing.line(f"{'damaged' if verdict.is_damage else 'harmless'}: {verdict.problem}")
-            printing.line(f"    {verdict.advice}")
+        document = {"damage": verdict.is_damage, "problem": verdict.problem, "advice": verdict.advice}
+        severity = "damaged" if verdict.is_damage else "harmless"
+        printing.result(document, f"{severity}: {verdict.problem}", f"    {verdict.advice}")
     is_damaged = any(verdict.is_damage for verdict in verdicts)
-    if not verdicts and not printing.is_json:
-        printing.line(f"{path}: valid, up to entry {contents.log.next_index - 1}")
+    if not verdicts:
+        printing.remark(f"{path}: valid, up to entry {contents.log.next_index - 1}")
     sys.exit(NO if is_damaged else 0)
 
 

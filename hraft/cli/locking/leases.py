@@ -33,10 +33,7 @@ def grant(session: Session, ttl: int) -> None:
         return await client.lease(ttl)
 
     granted = session.run(body)
-    if session.printing.is_json:
-        session.printing.document({"id": granted.id, "ttl": granted.ttl_seconds})
-    else:
-        session.printing.line(str(granted.id))
+    session.printing.result({"id": granted.id, "ttl": granted.ttl_seconds}, str(granted.id))
 
 
 @lease.command()
@@ -71,9 +68,8 @@ def show(session: Session, lease: int) -> None:
 
     times = session.run(body)
     _print_times(session, times)
-    if not session.printing.is_json:
-        for key in times.keys:
-            session.printing.line(shown(key))
+    for key in times.keys:
+        session.printing.remark(shown(key))
 
 
 @lease.command("ls")
@@ -85,12 +81,10 @@ def list_leases(session: Session) -> None:
         return await client.leases()
 
     found = session.run(body)
-    if session.printing.is_json:
-        for each in found:
-            session.printing.document({"id": each.lease, "ttl": each.ttl_seconds, "keys_count": each.keys_count})
-    elif found:
+    if found:
+        documents = [{"id": each.lease, "ttl": each.ttl_seconds, "keys_count": each.keys_count} for each in found]
         rows = [(str(each.lease), f"{each.ttl_seconds:g}", str(each.keys_count)) for each in found]
-        session.printing.table(("LEASE", "TTL", "KEYS"), rows)
+        session.printing.listing(documents, ("LEASE", "TTL", "KEYS"), rows)
 
 
 @lease.command()
@@ -103,16 +97,11 @@ def revoke(session: Session, lease: int) -> None:
         return await client.revoke(lease)
 
     result = session.run(body)
-    if session.printing.is_json:
-        session.printing.document({"deleted": result.deleted_count, "revision": result.revision})
-    elif session.printing.is_terminal:
-        session.printing.line(f"deleted {counted(result.deleted_count, 'key')}")
+    document = {"deleted": result.deleted_count, "revision": result.revision}
+    session.printing.confirmation(document, f"deleted {counted(result.deleted_count, 'key')}")
 
 
 def _print_times(session: Session, times: Any) -> None:
-    if session.printing.is_json:
-        keys = [field("key", key) for key in times.keys]
-        fields = {"id": times.lease, "ttl": times.ttl_seconds, "remaining": times.remaining_seconds, "keys": keys}
-        session.printing.document(fields)
-    else:
-        session.printing.line(f"lease {times.lease}: {times.remaining_seconds:.1f} of {times.ttl_seconds:g} s remaining")
+    keys = [field("key", key) for key in times.keys]
+    document = {"id": times.lease, "ttl": times.ttl_seconds, "remaining": times.remaining_seconds, "keys": keys}
+    session.printing.result(document, f"lease {times.lease}: {times.remaining_seconds:.1f} of {times.ttl_seconds:g} s remaining")

@@ -176,8 +176,5 @@ def _print(session: Session, latencies: list[float], failed_count: int, seconds:
         "max_ms": round(1000 * latencies[-1], 3) if latencies else None,
         "failed": failed_count,
     }
-    if session.printing.is_json:
-        session.printing.document(fields)
-        return
-    for name, value in fields.items():
-        session.printing.line(f"{name.replace('_', ' ')}\t{value}")
+    lines = [f"{name.replace('_', ' ')}\t{value}" for name, value in fields.items()]
+    session.printing.result(fields, *lines)

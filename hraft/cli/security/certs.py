@@ -411,7 +411,5 @@ def renew_certificate(session: Session, directory: str, name: str, days: int) ->
 
 
 def _told(session: Session, made: CreatedFiles) -> None:
-    if session.printing.is_json:
-        session.printing.document({"certificate": made.certificate, "key": made.key, "expires_at": made.expires_at.isoformat()})
-    else:
-        session.printing.line(f"{made.certificate}  {made.key}  until {made.expires_at:%Y-%m-%d}")
+    document = {"certificate": made.certificate, "key": made.key, "expires_at": made.expires_at.isoformat()}
+    session.printing.result(document, f"{made.certificate}  {made.key}  until {made.expires_at:%Y-%m-%d}")
