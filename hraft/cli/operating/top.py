@@ -11,13 +11,13 @@ import msgspec
 from twisted.internet.defer import Deferred, DeferredList
 
 from hraft.cli.duration_options import WholeSeconds
+from hraft.cli.operating.survey import member_urls
 from hraft.cli.printing import counted, print_error, shown
 from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import Forbidden, LoginNeeded
 from hraft.errors import HraftError
-from hraft.net.addresses import url_of
 
 #: Maps the name of each list in a /v1/requests response, except `slowest`, to its label in the KIND column.
 _KINDS: Final = {"clients": "client", "routes": "request", "prefixes": "keys"}
@@ -65,15 +65,14 @@ async def _ask_all(client: Client, session: Session, seconds: int) -> tuple[list
     Members whose HTTP address is unknown are skipped. If no member responds at its own address, as behind a load balancer, the
     only response is that of the node that responds at the command's endpoint.
     """
-    members = (await client.cluster()).members
+    urls = member_urls((await client.cluster()).members)
     endpoint = session.caller.last_url
-    asked = [Deferred.fromCoroutine(_ask(client, url_of(each.http_address), seconds)) for each in members if each.http_address]
+    asked = [Deferred.fromCoroutine(_ask(client, url, seconds)) for url in urls.values()]
     answers: Sequence[tuple[bool, Any]] = await DeferredList(asked, consumeErrors=True)
     for error in (failure.value for is_done, failure in answers if not is_done):
         if isinstance(error, LoginNeeded | Forbidden) or not isinstance(error, HraftError):
             raise error
-    there = [member.node_id for member in members if member.http_address]
-    silent = [node_id for node_id, (is_done, _) in zip(there, answers, strict=True) if not is_done]
+    silent = [node_id for node_id, (is_done, _) in zip(urls, answers, strict=True) if not is_done]
     return [answer for is_done, answer in answers if is_done] or [await _ask(client, endpoint, seconds)], silent
 
 

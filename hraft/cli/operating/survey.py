@@ -1,4 +1,11 @@
-"""Determines the state of members that a command cannot reach directly, as behind a load balancer or a port forward."""
+"""Surveys the members for `hraft status`, `hraft doctor` and `hraft top`: their addresses, and which of them are online.
+
+A command may be unable to reach a member directly, as behind a load balancer or a port forward. The survey then relies on the
+leader's contact with that member.
+
+Each command sends its own requests to the members, because `status` must start without Twisted, and `doctor` also contacts
+other clusters, which may not receive credentials.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +15,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from hraft.cli.session import Session, listed_urls, view_at
 from hraft.cli.statuses import ReceivedStatus, read_status
 from hraft.client.client import Client
 from hraft.client.errors import ClientError
@@ -23,7 +31,17 @@ SILENT_SECONDS: Final = 1.0
 _PAUSE_SECONDS: Final = 0.05
 
 
-def is_fresh(view: ClusterView) -> bool:
+def member_urls(members: Iterable[Member]) -> dict[str, str]:
+    """Return the URL of each member by its name. Members whose HTTP address is unknown are left out."""
+    return {member.node_id: url_of(member.http_address) for member in members if member.http_address}
+
+
+def failure_reason(name: str, error: Exception) -> str:
+    """Return one line that explains why a request to the node `name` has failed, without repeating the name."""
+    return " ".join(str(error).removeprefix(f"{name}: ").split()) or repr(error)
+
+
+def _is_fresh(view: ClusterView) -> bool:
     """Return whether the members' progress in a cluster view is up to date.
 
     In a view from a follower, `last_contact_seconds` of the leader is the age of that progress information.
@@ -42,7 +60,60 @@ def has_quorum(status: NodeStatus) -> bool:
     return status.age_ms is not None and status.age_ms < 1000 * SILENT_SECONDS
 
 
-async def with_contacts(
+async def leaders_view(client: Client, session: Session) -> tuple[ClusterView, str]:
+    """Return the leader's view of the cluster, and the URL that returned it.
+
+    A follower's view is accepted too, if the follower has just fetched the members' progress from the leader. If the leader does
+    not respond, return another node's view instead.
+
+    The leader's view is preferred for two reasons. Only the leader tracks the progress of all members. And a node that was
+    removed from the cluster may report outdated members, or wrongly report that there is no leader.
+
+    Raises ClientError if no node responds.
+    """
+    first = await client.cluster()
+    first_url = session.caller.last_url
+    if _is_fresh(first):
+        return first, first_url
+    # Try the same node again first. The request above has made it fetch the members' progress from the leader, and the leader's
+    # own address may be reachable only from other nodes.
+    again = None if first.leader_id is None else await view_at(client, first_url)
+    if again is not None and _is_fresh(again) and again.cluster_id == first.cluster_id:
+        return again, first_url
+    views: dict[str | None, ClusterView | None] = {first_url: first} if first.leader_id is None else {}
+
+    async def view_of(url: str | None) -> ClusterView | None:
+        # Cache the result for each URL, because a request to an unresponsive node takes seconds.
+        if url not in views:
+            views[url] = await view_at(client, url)
+        return views[url]
+
+    for url in (_leader_url(first), *listed_urls(session)):
+        view = await view_of(url)
+        if view is not None and not _is_fresh(view) and _leader_url(view) is not None:
+            url = _leader_url(view)
+            view = await view_of(url)
+        if url is not None and view is not None and _is_fresh(view) and view.cluster_id == first.cluster_id:
+            return view, url
+    others = [(view, url) for url, view in views.items() if url and view is not None and view.cluster_id == first.cluster_id]
+    latest, latest_url = max([(first, first_url), *others], key=lambda each: (each[0].term, each[0].leader_id is not None))
+    return await _with_contacts(client, session.caller, latest_url, latest), latest_url
+
+
+def _leader_url(view: ClusterView) -> str | None:
+    return next((url_of(member.http_address) for member in view.members if member.is_leader and member.http_address), None)
+
+
+async def check_unreached(
+    client: Client, caller: Caller, url: str, view: ClusterView, unreached: Collection[str]
+) -> tuple[ClusterView, dict[str, Member]]:
+    """Find out at `url` which of the `unreached` members are online. Return the updated view, and these members by name."""
+    if unreached:
+        view = await _with_contacts(client, caller, url, view, unreached)
+    return view, {member.node_id: member for member in view.members if member.node_id in unreached and is_online(member)}
+
+
+async def _with_contacts(
     client: Client, caller: Caller, url: str, view: ClusterView, unreached: Collection[str] = ()
 ) -> ClusterView:
     """Return `view` updated with the leader's last contact with each member, by polling `url` for up to about a second.
@@ -61,7 +132,7 @@ async def with_contacts(
             other = await client.cluster(url)
         except ClientError:
             break
-        if other.cluster_id == view.cluster_id and is_fresh(other):
+        if other.cluster_id == view.cluster_id and _is_fresh(other):
             view = other
             contacts = {member.node_id: member.last_contact_seconds or 0.0 for member in view.members if is_online(member)}
             doubted = {name for name in unreached if name in contacts and contacts[name] >= waited_seconds - _PAUSE_SECONDS}
@@ -74,7 +145,7 @@ async def with_contacts(
 
 def indirect(urls: Iterable[str], view: ClusterView) -> list[str]:
     """Return the URLs that are not the address of any member. Each may be a load balancer with several nodes behind it."""
-    own = {url_of(member.http_address) for member in view.members if member.http_address}
+    own = member_urls(view.members).values()
     return [url for url in urls if url not in own]
 
 
