@@ -7,7 +7,7 @@ import pytest
 from tests.cli.cli_doubles import run
 from tests.support.requirements import needs_program
 
-pytestmark = needs_program("openssl")
+pytestmark = [pytest.mark.long, needs_program("openssl")]
 
 EC = "ec -pkeyopt ec_paramgen_curve:P-256"
 CA = "basicConstraints=critical,CA:TRUE"

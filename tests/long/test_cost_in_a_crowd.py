@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.call_costs import ROWS, cost
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("name", ROWS)
 def test_the_cost_does_not_grow_with_the_contenders(name):

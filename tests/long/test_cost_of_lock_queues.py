@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from tests.support.fake_cluster import Stream
 from tests.support.lock_queues import QueueTestCase
+
+pytestmark = pytest.mark.long
 
 
 class CostTests(QueueTestCase):

@@ -14,6 +14,8 @@ from tests.support import certificates
 from tests.support.processes import PATIENCE_SECONDS, PATIENT
 from tests.support.requirements import needs_linux
 
+pytestmark = pytest.mark.long
+
 
 @needs_linux
 @pytest.mark.parametrize("has_tls", [False, True])

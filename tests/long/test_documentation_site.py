@@ -15,7 +15,7 @@ from hraft.study.rules import RULES
 from tests.support.paths import ROOT
 from tests.support.requirements import needs_library
 
-pytestmark = [needs_library("mkdocs", "docs"), needs_library("material", "docs")]
+pytestmark = [pytest.mark.long, needs_library("mkdocs", "docs"), needs_library("material", "docs")]
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,7 @@ from tests.support.contacts.cases import CASES, DRIVERS
 from tests.support.contacts.judge import judge
 from tests.support.requirements import needs_posix
 
-pytestmark = needs_posix
+pytestmark = [pytest.mark.long, needs_posix]
 
 
 @pytest.mark.timeout(900)

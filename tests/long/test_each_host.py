@@ -4,7 +4,7 @@ import pytest
 
 from tests.slow.process.hosts import HOSTS, NEEDS, judge, running_cases
 
-pytestmark = NEEDS
+pytestmark = [pytest.mark.long, *NEEDS]
 
 
 @pytest.mark.parametrize("route", ["direct", "nginx"])

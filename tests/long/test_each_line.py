@@ -6,6 +6,8 @@ import pytest
 
 from tests.support.interruptions import EVENTS, RECIPES, InterruptionEnvironment, check_interruptions_at_lines
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("event", EVENTS)

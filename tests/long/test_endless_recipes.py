@@ -8,6 +8,8 @@ import pytest
 from hraft import Put
 from tests.support.client_examples import recipes
 
+pytestmark = pytest.mark.long
+
 #: The first function with an endless loop in each example.
 RECIPES = {
     re.findall(r"async def (\w+)", source.partition("while True:")[0])[-1]: source

@@ -11,6 +11,8 @@ import pytest
 from tests.support.paths import ROOT
 from tests.support.requirements import needs, needs_library
 
+pytestmark = pytest.mark.long
+
 
 @needs_library("aetcd")
 @needs("linux", sys.platform == "linux", "the run reads /proc")

@@ -26,7 +26,7 @@ from hraft.storage.files import LocalFileSystem, replace_file
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 
-pytestmark = [pytest.mark.real_starts, pytest.mark.usefixtures("may_block")]
+pytestmark = [pytest.mark.long, pytest.mark.real_starts, pytest.mark.usefixtures("may_block")]
 
 
 def python(*words, code=0):

@@ -10,6 +10,8 @@ from hraft.lab.student_file import StudentFile
 from tests.support import lab_snapshots
 from tests.support.lab_students import SOLUTION, VARIANTS, hraft, replay, switched
 
+pytestmark = pytest.mark.long
+
 SOURCES = {"solution": SOLUTION, **{variant or "plain": switched(variant) for variant in VARIANTS}}
 SOURCES |= {"snapshots": lab_snapshots.SOLUTION, "other snapshots": lab_snapshots.second_solution("no-op")}
 

@@ -18,6 +18,8 @@ from tests.cli.cli_doubles import run
 from tests.cli.store.import_doubles import Node
 from tests.support.requirements import require
 
+pytestmark = pytest.mark.long
+
 require("pydantic_settings", find_spec("pydantic_settings"), 'pip install -e ".[integration]"')
 
 from pydantic_settings import BaseSettings, EnvSettingsSource, TomlConfigSettingsSource  # noqa: E402

@@ -12,7 +12,7 @@ from hraft.client.errors import ClientError, Compacted, Forbidden, LoginNeeded
 from tests.support import real_node
 from tests.support.production_cluster import NODES_COUNT
 
-pytestmark = [pytest.mark.only_in_production, pytest.mark.usefixtures("may_block")]
+pytestmark = [pytest.mark.long, pytest.mark.only_in_production, pytest.mark.usefixtures("may_block")]
 
 node = real_node.node
 

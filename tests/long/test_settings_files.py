@@ -13,6 +13,8 @@ from hraft import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
 from tests.support.requirements import require
 
+pytestmark = pytest.mark.long
+
 require("pydantic_settings", find_spec("pydantic_settings"), 'pip install -e ".[integration]"')
 
 from tests.support.drawn_settings import (  # noqa: E402

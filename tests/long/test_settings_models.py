@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.drawn_models import SIGNATURES, VALUES, check_models
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("signature", SIGNATURES)
 def test_each_option_can_be_drawn(signature):

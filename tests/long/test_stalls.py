@@ -5,7 +5,7 @@ import pytest
 from tests.support.requirements import needs_linux
 from tests.support.stalls.table import ROWS
 
-pytestmark = needs_linux
+pytestmark = [pytest.mark.long, needs_linux]
 
 
 @pytest.mark.parametrize("name", [name for name, row in ROWS.items() if row.size < row.most or not row.is_quick])

@@ -5,6 +5,8 @@ import pytest
 from hraft.study.rules import RULES
 from tests.support.study_steps import play_at_random
 
+pytestmark = pytest.mark.long
+
 
 def test_20_000_steps_do_no_harm_with_all_rules():
     """The cluster checks Raft's properties after each event, and raises."""

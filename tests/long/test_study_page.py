@@ -21,6 +21,8 @@ from tests.support.lab_students import hraft, solution_with
 from tests.support.processes import PATIENCE_SECONDS
 from tests.support.requirements import needs_posix
 
+pytestmark = pytest.mark.long
+
 #: Goes through all frames, and returns the elements that leave the screen or cut their words off.
 CUT_OFF = """() => play.frames.flatMap((_, number) => {
     show(number);

@@ -21,6 +21,8 @@ from hraft.server.tap import REFUSED
 from tests.support.paths import ROOT
 from tests.support.requirements import needs_program
 
+pytestmark = pytest.mark.integration
+
 DEPLOY = ROOT / "hraft" / "deploy"
 CONTAINERS = ROOT / "docs" / "deploy"
 PAGE = (ROOT / "docs" / "deploying.md").read_text("utf-8")

@@ -26,6 +26,8 @@ from hraft.errors import LoginNeeded, LoginsBusy, TooManyLogins
 from hraft.kv.users import User
 from tests.support.manual_thread import ManualThread
 
+pytestmark = pytest.mark.integration
+
 ADA = User("ada", "admin", hash_password(b"sesame:x", log_n=10), (hash_token("token-1"), hash_token("token-2")))
 BOB = User("bob", "read", tokens=(hash_token("token-3"),))
 

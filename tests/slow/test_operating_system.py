@@ -19,6 +19,8 @@ from hraft.net.sockets import enable_options, set_dead_peer_timeout
 from hraft.operating_system.files import fsync
 from hraft.operating_system.processes import raise_open_files_limit
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.mark.parametrize(("code", "expected"), [(0, []), (errno.ENOTSUP, ["plain"]), (errno.EIO, ["error"])])
 def test_a_sync_on_macos_reaches_the_drive(code, expected, monkeypatch):

@@ -16,6 +16,8 @@ from tests.release.planted.__main__ import main
 from tests.release.planted.bugs import BUGS
 from tests.release.planted.search import Outcome, is_failed_check, search
 
+pytestmark = pytest.mark.integration
+
 FOUND = Outcome(0, "a rule")
 PASSED = Outcome(None, "")
 

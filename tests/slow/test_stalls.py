@@ -7,7 +7,7 @@ from tests.support.requirements import needs_linux
 from tests.support.stalls.judge import Row
 from tests.support.stalls.table import ROWS, WITHOUT_ROW
 
-pytestmark = needs_linux
+pytestmark = [pytest.mark.integration, needs_linux]
 
 
 @pytest.mark.parametrize("name", [name for name, row in ROWS.items() if row.is_quick])

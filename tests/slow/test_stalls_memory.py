@@ -9,7 +9,7 @@ from tests.support.requirements import needs_linux
 from tests.support.stalls.node import Node
 from tests.support.stalls.table import record
 
-pytestmark = needs_linux
+pytestmark = [pytest.mark.integration, needs_linux]
 
 READERS_COUNT = 1000
 #: A connection and its request need about half of this.

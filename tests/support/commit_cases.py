@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+#: The marks of slow tests. A commit runs no test with the mark `long`.
+SLOW_MARKS = {"slow", "edge", "integration"}
 #: A commit runs all cases of these tests, because they cover disk faults, split brain and the data of earlier releases.
 ALL_CASES = (
     "tests/storage/",
@@ -25,7 +27,7 @@ NO_CASES = ("tests/lab/", "tests/slow/lab/", "tests/slow/process/test_process_la
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Leave the last case of each slow test to the commit. In a test of upgrades, the last case has the newest release."""
-    slow_items = [item for item in items if item.nodeid.startswith("tests/slow/") or item.get_closest_marker("slow")]
+    slow_items = [item for item in items if any(mark.name in SLOW_MARKS for mark in item.iter_markers())]
     last_cases = {_test_of(item): item for item in slow_items}
     for item in slow_items:
         if item.nodeid.startswith(ALL_CASES):

@@ -18,6 +18,8 @@ from tests.support.browser import FAILED_REQUEST, DashboardTab
 from tests.support.dashboard_steps import EVIL, open_key, stored, try_keys
 from tests.support.processes import PATIENT, ProcessCluster, wait_until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.scenario("O22")
 def test_o22_the_page_and_its_keys(cluster: ProcessCluster, browser: Any) -> None:

@@ -9,6 +9,8 @@ from hraft.web.store.sizes import PAGE_KEYS_COUNT
 from tests.support.browser import DashboardTab
 from tests.support.dashboard_steps import EVIL, answer, hold_lock, listed, put, save, search
 
+pytestmark = pytest.mark.long
+
 
 def rows_of_jobs(tab):
     return [row.split("\t") for row in tab.page.locator("#job-list tr").all_inner_texts()]

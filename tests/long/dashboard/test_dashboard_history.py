@@ -13,6 +13,8 @@ from hraft.client.checkpoints import is_checkpoint
 from tests.support.browser import DashboardTab
 from tests.support.dashboard_steps import EVIL, put, stored
 
+pytestmark = pytest.mark.long
+
 RESTORE = "#value-history button:text-is('Restore old')"
 LATEST_CHANGES = "#folder-history > summary"
 

@@ -7,6 +7,8 @@ import pytest
 
 from tests.support.dashboard_steps import EVIL, answer, edit, put, save, stored
 
+pytestmark = pytest.mark.long
+
 DOCUMENT = {"2": 12345678901234567890, "1": [EVIL, 'a\\", {b: ', "  { } ", {}, [1.0, None]]}
 LONG = {f"field {number}": {"port": number} for number in range(100)}
 

@@ -10,6 +10,8 @@ from tests.support.dashboard_steps import answer, edit, hold_lock, put, save, st
 from tests.support.proxies import needs_nginx, nginx
 from tests.support.tcp_proxy import TcpProxy
 
+pytestmark = pytest.mark.long
+
 WRITE = b"POST /v1/txn"
 UNCHANGED, UNKNOWN = "Nothing was changed", "may have been made"
 ACTIONS = ["save", "create", "delete", "take away"]

@@ -13,6 +13,8 @@ from tests.support.ports import free_ports
 from tests.support.processes import wait_until
 from tests.support.requirements import needs_program
 
+pytestmark = pytest.mark.long
+
 DASHBOARD = json.loads((ROOT / "hraft" / "deploy" / "grafana-dashboard.json").read_text("utf-8"))
 TOP_ROW = {panel["title"]: panel for panel in DASHBOARD["panels"] if panel["type"] == "stat"}
 

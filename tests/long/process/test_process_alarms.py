@@ -11,6 +11,8 @@ from hraft.storage.files import LocalFileSystem
 from hraft.storage.snapshots import encode, read_layout, read_lines
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster, wait_until
 
+pytestmark = pytest.mark.long
+
 
 def tamper(node: Node, old: bytes, new: bytes) -> int:
     """Change a value in the snapshots of a stopped node, with correct checksums. Return the number of files."""

@@ -17,7 +17,7 @@ from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
 from tests.support.programs import WebServer
 from tests.support.requirements import needs_library
 
-pytestmark = [needs_library(name) for name in ("fastapi", "uvicorn", "django", "flask", "gunicorn")]
+pytestmark = [pytest.mark.long, *(needs_library(name) for name in ("fastapi", "uvicorn", "django", "flask", "gunicorn"))]
 
 FASTAPI = example("settings.md", "FastAPI(")
 DJANGO = example("settings.md", "JsonResponse")

@@ -12,6 +12,8 @@ import pytest
 from tests.support.pid_namespace import as_process_1, pid_of_process_1
 from tests.support.processes import PATIENCE_SECONDS, TWIST, wait_until
 
+pytestmark = pytest.mark.long
+
 NOTING_TWIST = Path(__file__).with_name("twist_noting_log_waits.py")
 
 

@@ -9,6 +9,8 @@ import pytest
 from tests.long.process.twist_without_blocking import BLOCKING
 from tests.support.processes import PATIENT, ProcessCluster, wait_until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.scenario("X2")
 def test_nothing_blocks_the_reactor_under_load(cluster: ProcessCluster) -> None:

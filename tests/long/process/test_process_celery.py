@@ -16,7 +16,7 @@ from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.programs import Program
 from tests.support.requirements import needs_library
 
-pytestmark = needs_library("celery")
+pytestmark = [pytest.mark.long, needs_library("celery")]
 
 BEAT = ("celery", "-A", "shop", "beat", "--scheduler", "hraft.contrib.celery:Scheduler")
 #: As with a crontab, each tick has a number that is the same for all beats. So the worker can tell a repetition.

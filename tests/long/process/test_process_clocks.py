@@ -21,6 +21,8 @@ from tests.release.chaos.stage import Stage
 from tests.support.processes import wait_until
 from tests.support.requirements import require
 
+pytestmark = pytest.mark.long
+
 SETTLE_SECONDS = 60.0
 #: Long enough to avoid elections on a busy machine, because libfaketime makes nodes slow.
 ELECTION_TIMEOUT_SECONDS = 3

@@ -17,6 +17,8 @@ from tests.support.paths import ROOT
 from tests.support.processes import Node, ProcessCluster, wait_until
 from tests.support.requirements import needs_program
 
+pytestmark = pytest.mark.long
+
 PAGE = ROOT / "docs" / "command-line.md"
 
 

@@ -13,7 +13,7 @@ from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.programs import Program
 from tests.support.requirements import needs_library
 
-pytestmark = needs_library("django_celery_beat")
+pytestmark = [pytest.mark.long, needs_library("django_celery_beat")]
 
 RECIPE = example("libraries.md", "DatabaseScheduler")
 SETTINGS = """

@@ -7,7 +7,11 @@ import subprocess
 import sys
 from typing import Any
 
+import pytest
+
 from tests.support.processes import PATIENT, Node, ProcessCluster
+
+pytestmark = pytest.mark.long
 
 
 def doctor(cluster: ProcessCluster, *words: str) -> tuple[int, list[dict[str, Any]]]:

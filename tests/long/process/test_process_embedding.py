@@ -15,6 +15,8 @@ from tests.support.client_examples import example
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
 
+pytestmark = pytest.mark.long
+
 APPLICATION = example("embedding.md", "class Tally")
 
 

@@ -16,7 +16,7 @@ from tests.support.ports import free_ports
 from tests.support.processes import Node, ProcessCluster, wait_until
 from tests.support.requirements import needs_library, needs_posix
 
-pytestmark = [needs_posix, needs_library("fastapi"), needs_library("uvicorn")]
+pytestmark = [pytest.mark.long, needs_posix, needs_library("fastapi"), needs_library("uvicorn")]
 
 TALLY = example("embedding.md", "class Tally")
 MORE_ROUTES = """

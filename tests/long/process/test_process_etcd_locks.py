@@ -7,9 +7,13 @@ import socket
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.etcdctl import ETCDCTL, needs_etcd
 from tests.support.processes import Node, ProcessCluster, wait_until
 from tests.support.requirements import needs_library
+
+pytestmark = pytest.mark.long
 
 needs_client = needs_library("etcd_client")
 

@@ -10,7 +10,7 @@ import pytest
 from tests.support.etcdctl import command, etcdctl, needs_etcd
 from tests.support.processes import ProcessCluster, wait_until
 
-pytestmark = needs_etcd
+pytestmark = [pytest.mark.long, needs_etcd]
 OUTAGE_SECONDS = 10
 
 

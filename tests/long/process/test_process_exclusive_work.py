@@ -31,7 +31,7 @@ from tests.support.processes import wait_until
 from tests.support.programs import Program
 from tests.support.requirements import needs_library, needs_linux, needs_program
 
-pytestmark = needs_linux
+pytestmark = [pytest.mark.long, needs_linux]
 
 
 class Worker(Program):

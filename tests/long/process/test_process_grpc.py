@@ -5,11 +5,13 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from hraft.http.http2 import CONNECTION_WINDOW_BYTES
 from tests.support.processes import ProcessCluster
 from tests.support.requirements import needs_library
 
-pytestmark = needs_library("aetcd")
+pytestmark = [pytest.mark.long, needs_library("aetcd")]
 
 #: In a process of its own, because the threads of gRPC would disturb later tests that fork.
 CALLS = """

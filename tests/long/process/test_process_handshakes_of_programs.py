@@ -40,7 +40,7 @@ from tests.support.requirements import needs_posix, needs_program
 
 __all__ = ["ipv6_tls", "mutual", "public", "secured"]  # Fixtures.
 
-pytestmark = [pytest.mark.usefixtures("may_block"), needs_posix]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("may_block"), needs_posix]
 
 
 # --- the command ------------------------------------------------------------------------------------

@@ -16,6 +16,8 @@ from tests.support.etcdctl import etcdctl, needs_etcd
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, wait_until
 from tests.support.users_doubles import PASSWORD
 
+pytestmark = pytest.mark.long
+
 #: The token of each user is its name.
 USERS = (
     User("root", "admin", tokens=(hash_token("root"),)),

@@ -19,6 +19,8 @@ from tests.support.ports import free_port_block
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.requirements import needs_posix
 
+pytestmark = pytest.mark.long
+
 RAFTS = {"solution": SOLUTION, "plain": switched(""), "optimized": switched("no-op eager fast-backtracking")}
 RAFTS["snapshots"] = lab_snapshots.SOLUTION
 NODES = (1, 2, 3)

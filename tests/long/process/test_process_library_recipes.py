@@ -11,7 +11,7 @@ from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.programs import WebServer
 from tests.support.requirements import needs_library
 
-pytestmark = [needs_library(name) for name in ("apscheduler", "fastapi", "uvicorn", "pydantic_settings")]
+pytestmark = [pytest.mark.long, *(needs_library(name) for name in ("apscheduler", "fastapi", "uvicorn", "pydantic_settings"))]
 
 #: Replaces the job. Each worker notes that it has started, and each run its worker and its second.
 JOB = """

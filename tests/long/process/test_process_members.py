@@ -10,6 +10,8 @@ import pytest
 from tests.slow.process.load import Load
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
 
+pytestmark = pytest.mark.long
+
 
 def voters(node: Node) -> set[str]:
     """Return the voters that this node reports."""

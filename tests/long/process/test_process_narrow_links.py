@@ -13,6 +13,8 @@ import pytest
 from tests.support.paths import ROOT
 from tests.support.requirements import needs_program, require
 
+pytestmark = pytest.mark.long
+
 NEW_NAMESPACE = ("unshare", "--map-root-user", "--net")
 #: Uses each kind of queue and filter that the situations need.
 TRIAL = (

@@ -2,11 +2,13 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from tests.support.processes import wait_until
 from tests.support.programs import WebServer
 from tests.support.requirements import needs_library
 
-pytestmark = [needs_library(name) for name in ("openfeature", "gunicorn")]
+pytestmark = [pytest.mark.long, *(needs_library(name) for name in ("openfeature", "gunicorn"))]
 
 APPLICATION = """
 import json, os

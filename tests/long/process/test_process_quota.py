@@ -17,6 +17,8 @@ from tests.support.etcdctl import needs_etcd
 from tests.support.processes import PATIENT, wait_until
 from tests.support.requirements import needs
 
+pytestmark = pytest.mark.long
+
 TWISTED_PROGRAM = """
 import hraft
 from twisted.internet import task

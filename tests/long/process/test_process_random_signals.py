@@ -9,11 +9,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
+import pytest
+
 from hraft import BlockingClient
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.requirements import needs_linux, needs_program
 
-pytestmark = [needs_linux, needs_program("flock", "util-linux")]
+pytestmark = [pytest.mark.long, needs_linux, needs_program("flock", "util-linux")]
 
 RUNS_COUNT = 100
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGKILL)

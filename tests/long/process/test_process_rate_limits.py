@@ -14,7 +14,7 @@ from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.programs import Program, WebServer
 from tests.support.requirements import needs_library
 
-pytestmark = [needs_library(name) for name in ("flask_limiter", "gunicorn", "slowapi", "fastapi", "uvicorn")]
+pytestmark = [pytest.mark.long, *(needs_library(name) for name in ("flask_limiter", "gunicorn", "slowapi", "fastapi", "uvicorn"))]
 
 #: Both fork their workers from one process, which costs the least time.
 GUNICORN = ("gunicorn", "--bind", "127.0.0.1:{port}", "--preload")

@@ -11,6 +11,8 @@ from tests.support.pages import first_block
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.programs import Program
 
+pytestmark = pytest.mark.long
+
 WITH_CLIENT = """
 import asyncio, datetime, hraft
 

@@ -9,6 +9,8 @@ import pytest
 from tests.support.processes import Node, wait_until
 from tests.support.proxies import haproxy, needs_haproxy
 
+pytestmark = pytest.mark.long
+
 #: Fails if another copy of it is running.
 EXCLUSIVE = ["sh", "-c", "mkdir running && sleep 0.3 && rmdir running"]
 

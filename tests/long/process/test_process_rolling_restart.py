@@ -9,9 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from itertools import count
 
+import pytest
+
 from hraft import BlockingClient
 from tests.support.client_threads import in_thread
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, wait_until
+
+pytestmark = pytest.mark.long
 
 
 class Writer:

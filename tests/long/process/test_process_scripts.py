@@ -17,6 +17,8 @@ import hraft
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 
+pytestmark = pytest.mark.long
+
 #: The name of the address must be resolved in a thread first.
 HEAD = """
 import sys, time

@@ -14,6 +14,8 @@ import pytest
 
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
 
+pytestmark = pytest.mark.long
+
 
 class Writer(threading.Thread):
     """Writes new keys one after the other to any available node until it is stopped."""

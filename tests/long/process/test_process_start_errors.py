@@ -18,6 +18,8 @@ from tests.support.pid_namespace import as_process_1, pid_of_process_1
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
 
+pytestmark = pytest.mark.long
+
 
 def refused(cluster: ProcessCluster, *arguments: str) -> tuple[int, str]:
     """Run `twist hraft`, on free ports by default. Return its exit status and the last line of its output."""

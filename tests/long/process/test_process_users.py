@@ -24,7 +24,7 @@ from tests.support.requirements import needs_program
 PAGE = ROOT / "docs" / "security.md"
 PASSWORD = "correct horse"
 
-pytestmark = needs_program("curl")
+pytestmark = [pytest.mark.long, needs_program("curl")]
 
 
 def example() -> list[str]:

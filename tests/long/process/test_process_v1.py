@@ -11,6 +11,8 @@ import pytest
 
 from tests.support.processes import PATIENT, Node, ProcessCluster, Reply, wait_until
 
+pytestmark = pytest.mark.long
+
 STEPS_COUNT = 12
 
 

@@ -14,6 +14,8 @@ import pytest
 
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
 
+pytestmark = pytest.mark.long
+
 #: Runs the command with a short grace period.
 HRAFT = """
 from hraft.cli import processes

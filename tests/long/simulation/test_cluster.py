@@ -14,6 +14,8 @@ from hraft.testing import Cluster, SafetyViolation
 from tests.support.client_examples import example, examples
 from tests.support.paths import ROOT
 
+pytestmark = pytest.mark.long
+
 PAGE = ROOT / "docs" / "simulation.md"
 [_, _, _, PROGRAM, CURE, EXAMPLE] = examples(PAGE.name)
 EXAMPLE_TESTS = re.findall(r"^def (test_\w+)", EXAMPLE, re.MULTILINE)

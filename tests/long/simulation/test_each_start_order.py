@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.start_orders import all_cases, check, write_old_cluster
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):

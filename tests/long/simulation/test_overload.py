@@ -10,6 +10,8 @@ import pytest
 
 from tests.support.simulated_fleet import PROGRAMS_COUNT, REQUEST_SECONDS, TTL_SECONDS, Fleet
 
+pytestmark = pytest.mark.long
+
 RECOVERY_SECONDS = 10
 #: By then, a client has had a minute to close the connections that it no longer needs.
 REST_SECONDS = 30

@@ -9,6 +9,8 @@ import pytest
 
 from tests.raft.raft_worlds import World
 
+pytestmark = pytest.mark.long
+
 WORLDS_COUNT = 200
 CHUNK_COUNT = 10
 #: What must happen somewhere in these worlds, or they show less than they should.

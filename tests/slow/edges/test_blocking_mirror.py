@@ -16,7 +16,7 @@ from hraft.client.drivers import blocking as blocking_driver
 from tests.support import real_node
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.usefixtures("may_block")
+pytestmark = [pytest.mark.edge, pytest.mark.usefixtures("may_block")]
 
 
 @dataclass

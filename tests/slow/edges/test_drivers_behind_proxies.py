@@ -17,6 +17,8 @@ from tests.support import certificates
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, ProcessCluster, wait_until
 from tests.support.tcp_proxy import TcpProxy
 
+pytestmark = pytest.mark.edge
+
 POOL_COUNT = 10
 #: Too short to wait for a timeout on each connection of the pool.
 DEADLINE_SECONDS = 15

@@ -11,6 +11,8 @@ import pytest
 from tests.support.preloaded import start_node
 from tests.support.requirements import needs_library
 
+pytestmark = pytest.mark.edge
+
 KINDS = pytest.mark.parametrize(
     ("model", "has_tls"), [("dataclass", False), pytest.param("pydantic", True, marks=needs_library("pydantic", "test"))]
 )

@@ -18,6 +18,8 @@ from tests.support.full_nodes import FullNode, GrpcClient
 from tests.support.users_doubles import EVERYBODY
 from tests.support.web_doubles import get, post
 
+pytestmark = pytest.mark.edge
+
 PLACES_COUNT = 2
 #: What the reactor accepts in one turn. The sockets of as many aborted connections can still be open.
 ACCEPTED_COUNT = 32

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from unittest import TestCase
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.http1_exchanges import FOO, REQUESTS, Exchange, answered
 from tests.support.web_doubles import FakeLeaderHint, get
+
+pytestmark = pytest.mark.edge
 
 #: The node has to ask others before it can answer these, or the client has to send more.
 _WAITING = {name for name, (_, expected) in REQUESTS.items() if not expected or "408" in expected}

@@ -8,6 +8,8 @@ from __future__ import annotations
 from unittest import TestCase
 from unittest.mock import patch
 
+import pytest
+
 from hraft import limits
 from hraft.http.http1 import HTTP_CLOSE_TIMEOUT_SECONDS, HTTP_GRACE_SECONDS, REFUSED_LINGER_SECONDS
 from hraft.kv.commands import Set
@@ -16,6 +18,8 @@ from tests.slow.edges import test_http1
 from tests.support import web_doubles
 from tests.support.web_doubles import SiteHarness, TlsClient, get
 from tests.web.store import test_hraftd_contract, test_kv
+
+pytestmark = pytest.mark.edge
 
 #: These compare no answers of their own, or ask thousands of connections.
 _NOT_AGAIN = {"test_split_anywhere", "test_the_same_headers_again"}

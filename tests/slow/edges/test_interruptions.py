@@ -19,7 +19,7 @@ from tests.support.interruptions import (
     check_interruptions_at_waits,
 )
 
-pytestmark = pytest.mark.parametrize("recipe", RECIPES)
+pytestmark = [pytest.mark.edge, pytest.mark.parametrize("recipe", RECIPES)]
 
 ASYNCIO = SimpleNamespace(client=AsyncioClient, start=asyncio.create_task, sleep=asyncio.sleep, cancelled=asyncio.CancelledError)
 TWISTED = SimpleNamespace(

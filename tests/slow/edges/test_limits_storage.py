@@ -29,7 +29,7 @@ from limits.storage import storage_from_string  # noqa: E402
 
 import hraft.contrib.limits as adapter  # noqa: E402
 
-pytestmark = pytest.mark.usefixtures("may_block")
+pytestmark = [pytest.mark.edge, pytest.mark.usefixtures("may_block")]
 
 FIXED, SLIDING = STRATEGIES = ("fixed-window", "sliding-window-counter")
 THREE = limits.parse("3/hour")

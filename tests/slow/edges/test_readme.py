@@ -19,7 +19,7 @@ from tests.support.paths import ROOT
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, ProcessCluster, wait_until
 from tests.support.requirements import needs_program
 
-pytestmark = pytest.mark.real_starts
+pytestmark = [pytest.mark.edge, pytest.mark.real_starts]
 
 README = ROOT / "README.md"
 [PROGRAM] = examples("../README.md")

@@ -18,6 +18,8 @@ from hraft.raft.types import EntryKind
 from hraft.server.process.setup import files_count
 from tests.support.requirements import needs
 
+pytestmark = pytest.mark.edge
+
 
 class EndingTests(SynchronousTestCase):
     """`end_at_once` ends the process after a fatal error, such as a disk failure."""

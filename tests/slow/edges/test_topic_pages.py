@@ -10,6 +10,8 @@ from tests.support.client_examples import DOCS, examples
 from tests.support.processes import PATIENCE_SECONDS
 from tests.support.requirements import needs_library, needs_posix
 
+pytestmark = pytest.mark.edge
+
 FLAGS = pytest.param("flags.md", marks=needs_library("openfeature", "openfeature"))
 SHELL_FUNCTIONS = [f'python() {{ "{sys.executable}" "$@"; }}', 'hraft() { python -m hraft "$@"; }']
 

@@ -7,6 +7,8 @@ import pytest
 from tests.slow.faults.damages import DAMAGES, RECOVERED, REFUSED, harm, lasting_files
 from tests.support.processes import ProcessCluster, wait_until
 
+pytestmark = pytest.mark.integration
+
 OPTIONS = ("--snapshot-entries", "40")
 WRITES_COUNT = 130
 

@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.integration
+
 ENTRIES_COUNT = 100
 
 

@@ -11,7 +11,7 @@ from tests.slow.faults.requirements import needs_strace
 from tests.slow.faults.strace import Call, recorded_calls, recorded_into
 from tests.support.processes import ProcessCluster, wait_until
 
-pytestmark = needs_strace
+pytestmark = [pytest.mark.integration, needs_strace]
 
 TEMPORARY = re.compile(r".*\.(writing|receiving-\d+)")
 

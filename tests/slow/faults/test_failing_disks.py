@@ -13,7 +13,7 @@ from tests.slow.faults.strace import EIO, ENOSPC, KILL, Injection, Strace, start
 from tests.slow.faults.writers import Writers, check_nothing_lost, settle
 from tests.support.processes import ProcessCluster, wait_until
 
-pytestmark = needs_strace
+pytestmark = [pytest.mark.integration, needs_strace]
 
 
 @pytest.mark.scenario("D1", "D2")

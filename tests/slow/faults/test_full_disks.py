@@ -13,7 +13,7 @@ from tests.slow.faults.requirements import needs_tmpfs
 from tests.slow.faults.writers import Writers, check_nothing_lost, settle
 from tests.support.processes import ProcessCluster, wait_until
 
-pytestmark = needs_tmpfs
+pytestmark = [pytest.mark.integration, needs_tmpfs]
 
 DISK_BYTES = 4 * 1024 * 1024
 #: More than the preallocated space of a segment (docs/internals/disk-format.md, "Padding").

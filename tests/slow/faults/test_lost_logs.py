@@ -12,6 +12,8 @@ import pytest
 from tests.slow.faults.damages import check_refusal, contents
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.integration
+
 
 def command(*words):
     return subprocess.run([sys.executable, "-m", "hraft", *map(str, words)], capture_output=True, text=True, timeout=120)

@@ -12,7 +12,7 @@ from tests.slow.faults.power_cuts import WRITES_COUNT, power_cuts
 from tests.slow.faults.requirements import needs_fuse
 from tests.support.processes import ProcessCluster
 
-pytestmark = needs_fuse
+pytestmark = [pytest.mark.integration, needs_fuse]
 
 
 @pytest.mark.scenario("D14")

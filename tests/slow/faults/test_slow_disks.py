@@ -11,7 +11,7 @@ from tests.slow.faults.strace import Injection, Strace, delay
 from tests.slow.faults.writers import settle
 from tests.support.processes import PATIENT, ProcessCluster, wait_until
 
-pytestmark = needs_strace
+pytestmark = [pytest.mark.integration, needs_strace]
 
 ELECTION_TIMEOUT_SECONDS = 2.0
 TIMING = ("--election-timeout", "2000")

@@ -26,6 +26,8 @@ from tests.storage.storage_samples import (
     worst_luck,
 )
 
+pytestmark = pytest.mark.integration
+
 
 def run_until_power_cut(number: int) -> tuple[SimulatedDisk, int] | None:
     """Run the steps of `STORY`, and cut the power at the disk operation with this number.

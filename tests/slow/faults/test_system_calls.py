@@ -7,10 +7,12 @@ import re
 from collections import Counter
 from contextlib import closing
 
+import pytest
+
 from tests.slow.faults.requirements import needs_strace
 from tests.support.processes import ProcessCluster
 
-pytestmark = needs_strace
+pytestmark = [pytest.mark.integration, needs_strace]
 
 REQUESTS_COUNT = 300
 _TRACED = ("recvfrom", "sendto", "epoll_ctl", "pwrite64", "fdatasync")

@@ -10,6 +10,8 @@ from hraft.lab.student_file import StudentFile
 from tests.support import lab_snapshots
 from tests.support.lab_students import MISTAKES, SOLUTION, VARIANTS, hraft, replay, solution_with, switched
 
+pytestmark = pytest.mark.integration
+
 #: Additions to the solution. With this one, a leader steps down after eight heartbeats without a majority of responses.
 STEPS_DOWN = """
 class Raft(Raft):

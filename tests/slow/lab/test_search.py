@@ -7,6 +7,8 @@ from hraft.lab.stages import DEFAULT_RUNS_COUNT, search
 from hraft.lab.student_file import StudentFile
 from tests.support.lab_students import MISTAKES, SOLUTION, VARIANTS, replay, switched
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_a_mistake_has_a_short_counterexample(mistake):

@@ -9,9 +9,13 @@ import stat
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.pages import first_block
 from tests.support.processes import ProcessCluster, wait_until
 from tests.support.requirements import needs_program
+
+pytestmark = pytest.mark.integration
 
 
 def test_the_access_log_is_private(cluster: ProcessCluster, tmp_path: Path) -> None:

@@ -12,6 +12,8 @@ from twisted.protocols import amp
 
 from tests.support.paths import ROOT
 
+pytestmark = pytest.mark.integration
+
 PAGE = ROOT / "docs" / "internals" / "wire-format.md"
 [EXAMPLE] = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
 

@@ -9,7 +9,11 @@ import sys
 import threading
 from typing import Any
 
+import pytest
+
 from tests.support.processes import PATIENT, Node, ProcessCluster, Reply, wait_until
+
+pytestmark = pytest.mark.integration
 
 
 def hraft(cluster: ProcessCluster, *words: str) -> subprocess.CompletedProcess[str]:

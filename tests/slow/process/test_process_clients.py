@@ -11,6 +11,8 @@ import pytest
 from tests.support.client_examples import PROGRAMS, example, no_usage_warnings, usage_warnings  # noqa: F401
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.mark.scenario("C1")
 @pytest.mark.parametrize("program", PROGRAMS, ids=["asyncio", "blocking", "twisted"])

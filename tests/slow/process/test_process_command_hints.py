@@ -9,6 +9,8 @@ from hraft import limits
 from tests.support.processes import PATIENCE_SECONDS
 from tests.support.requirements import needs_posix
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def node(cluster):

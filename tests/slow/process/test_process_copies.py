@@ -11,6 +11,8 @@ import pytest
 
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
 
+pytestmark = pytest.mark.integration
+
 
 def three_nodes(cluster: ProcessCluster) -> tuple[Node, Node]:
     """Return the leader, and the follower n2."""

@@ -17,6 +17,8 @@ import pytest
 from hraft.cli.operating.dev import _create_nodes
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster
 
+pytestmark = pytest.mark.integration
+
 
 class Terminal:
     """A user at the terminal of `hraft dev`."""

@@ -10,6 +10,8 @@ import pytest
 from hraft import BlockingClient
 from tests.support.client_examples import DOCS, example
 
+pytestmark = pytest.mark.integration
+
 SETTINGS = """
 SECRET_KEY = "only for tests"
 ROOT_URLCONF = "mysite.urls"

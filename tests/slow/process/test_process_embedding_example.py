@@ -11,9 +11,13 @@ from pathlib import Path
 from typing import Any
 from unittest import TestCase
 
+import pytest
+
 from hraft.testing import Cluster, NodeProcess
 from tests.support.client_examples import example
 from tests.support.paths import ROOT
+
+pytestmark = pytest.mark.integration
 
 PAGE = ROOT / "docs" / "embedding.md"
 APPLICATION = example("embedding.md", "class Tally")

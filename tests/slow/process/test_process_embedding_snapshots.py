@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.client_examples import example
 
+pytestmark = pytest.mark.integration
+
 PRELUDE = """
 import json, sqlite3
 

@@ -11,6 +11,8 @@ from hraft.client.drivers.interface import ResponseLost
 from hraft.kv.users import Rule, User
 from tests.support.client_threads import in_thread
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def node(cluster):

@@ -13,11 +13,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from tests.support.etcdctl import ETCD, command, etcdctl, needs_etcd
 from tests.support.ports import free_ports
 from tests.support.processes import Node, ProcessCluster, wait_until
 
-pytestmark = needs_etcd
+pytestmark = [pytest.mark.integration, needs_etcd]
 
 
 def endpoints_of(nodes: list[Node]) -> str:

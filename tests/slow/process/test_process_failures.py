@@ -13,6 +13,8 @@ import pytest
 
 from tests.support.processes import PATIENT, ProcessCluster, Reply, wait_until
 
+pytestmark = pytest.mark.integration
+
 #: The timeout of a leadership transfer to an unreachable node is two election timeouts; a busy machine needs less.
 WAITED_IN_VAIN_SECONDS = 8.0
 

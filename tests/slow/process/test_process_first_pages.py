@@ -18,7 +18,7 @@ from tests.support.pages import blocks_of, command_blocks
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster, wait_until
 from tests.support.requirements import needs_program
 
-pytestmark = needs_program("bash")
+pytestmark = [pytest.mark.integration, needs_program("bash")]
 
 #: Times, cluster ids, free disk space and versions differ between runs.
 VARYING = r"\d{4}-\d\d-\d\dT[\d:+-]+|\b[0-9a-f]{32}\b|[\d.]+ [MGT]iB|\b\d+\.\d+\.\d+\b"

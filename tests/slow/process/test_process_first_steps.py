@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from hraft import limits
 from tests.support.processes import PATIENT, ProcessCluster
+
+pytestmark = pytest.mark.integration
 
 
 def test_the_same_on_every_interface(cluster: ProcessCluster) -> None:

@@ -5,7 +5,11 @@ from __future__ import annotations
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from tests.support.processes import PATIENT, ProcessCluster
+
+pytestmark = pytest.mark.integration
 
 VALUE = b64encode(b"v" * 1_000_000).decode()
 CREATE_OR_READ = {

@@ -25,7 +25,7 @@ from tests.support.processes import PATIENCE_SECONDS, Node, ProcessCluster, wait
 from tests.support.requirements import needs
 from tests.support.web_doubles import get
 
-pytestmark = needs("linux", sys.platform == "linux", "the tests count the files in /proc")
+pytestmark = [pytest.mark.integration, needs("linux", sys.platform == "linux", "the tests count the files in /proc")]
 
 PLACES_COUNT = 8
 FILES_COUNT = PLACES_COUNT + limits.RESERVED_FILES_COUNT

@@ -41,7 +41,7 @@ from tests.support.requirements import needs_library, needs_posix, needs_program
 
 __all__ = ["ipv6", "ipv6_tls", "mutual", "public", "secured"]  # Fixtures.
 
-pytestmark = [pytest.mark.usefixtures("may_block"), needs_posix]
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("may_block"), needs_posix]
 
 
 def set_variables(monkeypatch, variables):

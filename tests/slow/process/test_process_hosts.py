@@ -4,7 +4,7 @@ import pytest
 
 from tests.slow.process.hosts import NEEDS, judge, running_cases
 
-pytestmark = NEEDS
+pytestmark = [pytest.mark.integration, pytest.mark.edge, *NEEDS]
 
 
 @pytest.fixture(scope="module")

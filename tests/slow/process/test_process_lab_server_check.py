@@ -15,6 +15,8 @@ from tests.support.lab_students import SOLUTION, STARTER, VARIANTS, hraft, switc
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.requirements import needs_posix
 
+pytestmark = pytest.mark.integration
+
 CHECK = ("lab", "check", "raft.py", "--server", "server.py")
 
 

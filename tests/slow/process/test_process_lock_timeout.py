@@ -12,7 +12,7 @@ import pytest
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.requirements import needs_linux, needs_program
 
-pytestmark = [needs_linux, needs_program("timeout", "coreutils"), needs_program("flock", "util-linux")]
+pytestmark = [pytest.mark.integration, needs_linux, needs_program("timeout", "coreutils"), needs_program("flock", "util-linux")]
 
 LOCK, ONCE = ("lock", "job"), ("once", "job", "--period", "release-1")
 #: Holds a file lock for as long as it lives. It reports SIGTERM, and continues until its stdin is closed.

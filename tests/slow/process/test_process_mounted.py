@@ -5,11 +5,15 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.browser import DashboardTab, chromium
 from tests.support.client_examples import PROGRAMS, example
 from tests.support.dashboard_steps import try_keys
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster, wait_until
+
+pytestmark = pytest.mark.integration
 
 APPLICATION = example("embedding.md", "putChild")
 

@@ -16,7 +16,7 @@ from tests.support.paths import ROOT
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster, wait_until
 from tests.support.requirements import needs_program
 
-pytestmark = needs_program("bash")
+pytestmark = [pytest.mark.integration, needs_program("bash")]
 
 
 @pytest.fixture

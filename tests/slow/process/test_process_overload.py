@@ -12,7 +12,7 @@ from tests.support.client_runners import RUNNERS
 from tests.support.processes import PATIENCE_SECONDS
 from tests.support.requirements import needs_linux
 
-pytestmark = needs_linux
+pytestmark = [pytest.mark.integration, needs_linux]
 
 #: Runs `twist`. While the file in the first argument exists, an ordinary connection never gets its turn.
 BUSY_TWIST = """

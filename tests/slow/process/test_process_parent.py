@@ -18,6 +18,8 @@ from hraft.testing import NodeProcess
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.requirements import needs_program
 
+pytestmark = pytest.mark.integration
+
 #: Its forked child keeps all pipes of the parent open, as a worker of `multiprocessing` does.
 TEST_OF_AN_APPLICATION = """
 import os, sys

@@ -3,7 +3,11 @@
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.processes import PATIENCE_SECONDS
+
+pytestmark = pytest.mark.integration
 
 
 def test_the_preference_never_leads_to_a_second_cluster(cluster):

@@ -19,6 +19,8 @@ from hraft.server import node_process
 from hraft.server.node_process import HostedNode, NodeHost
 from hraft.testing import NodeProcess
 
+pytestmark = pytest.mark.integration
+
 
 def value_of(node: NodeProcess, key: str) -> object:
     """Return the value of a key."""

@@ -4,8 +4,12 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.pages import blocks_of
 from tests.support.processes import PATIENCE_SECONDS
+
+pytestmark = pytest.mark.integration
 
 #: The program prints its current settings for each line of its input.
 PROGRAM = """

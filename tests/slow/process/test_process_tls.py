@@ -23,6 +23,8 @@ from tests.support.client_threads import in_thread
 from tests.support.paths import ROOT
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster, wait_until
 
+pytestmark = pytest.mark.integration
+
 PAGE = ROOT / "docs" / "tls.md"
 
 

@@ -9,6 +9,8 @@ import pytest
 from tests.support import certificates
 from tests.support.processes import PATIENCE_SECONDS
 
+pytestmark = pytest.mark.integration
+
 PROGRAMS = {
     "blocking": """
 with hraft.BlockingClient() as client, client.lock("a"):

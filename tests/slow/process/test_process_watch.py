@@ -19,6 +19,8 @@ from hraft.operating_system.processes import raise_open_files_limit
 from tests.support.processes import PATIENCE_SECONDS, Node, ProcessCluster, wait_until
 from tests.support.requirements import needs_program, require
 
+pytestmark = pytest.mark.integration
+
 WATCHERS_COUNT = 1000
 
 

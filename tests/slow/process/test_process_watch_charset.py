@@ -8,6 +8,8 @@ import pytest
 from tests.support.processes import PATIENCE_SECONDS
 from tests.support.requirements import needs_library
 
+pytestmark = pytest.mark.integration
+
 TEXT = "Zürich Århus ✅ \U0001f511 \x85 \u2028 \u2029"
 
 

@@ -36,6 +36,8 @@ from tests.support.fake_network import Network
 from tests.support.node_clusters import Cluster
 from tests.support.paths import ROOT
 
+pytestmark = pytest.mark.integration
+
 KINDS = get_args(AlarmKind)
 
 #: Requests are sent without a query or a body, unless that is invalid.

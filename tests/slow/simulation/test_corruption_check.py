@@ -17,6 +17,8 @@ from hraft.node.interface import BackgroundChecks
 from hraft.peers.interface import CompareState
 from tests.support.node_clusters import EAGER, Cluster, Member, Outcome, set_command
 
+pytestmark = pytest.mark.integration
+
 CHECKED = BackgroundChecks(check_interval_seconds=5.0, release="1")
 
 

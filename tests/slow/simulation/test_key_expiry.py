@@ -10,6 +10,8 @@ from hraft.node.interface import SnapshotPolicy, Timing
 from hraft.server.key_expiry import LONGEST_INTERVAL_SECONDS, SHORTEST_INTERVAL_SECONDS
 from hraft.simulation.cluster import Cluster, PendingResult
 
+pytestmark = pytest.mark.integration
+
 TIMING = Timing(tick_seconds=0.02, heartbeat_interval_ticks=5, election_timeout_ticks=25)
 #: A commit, and the delivery of its messages.
 SOON_SECONDS = 0.05

@@ -11,6 +11,8 @@ from hraft.peers.interface import MemberChange
 from hraft.raft.types import PreVote
 from tests.support.node_clusters import Cluster, Outcome, set_command
 
+pytestmark = pytest.mark.integration
+
 
 class RemovalTests(SynchronousTestCase):
     """Three voters, of which one goes."""

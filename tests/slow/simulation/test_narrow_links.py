@@ -9,6 +9,8 @@ from hraft.raft.types import Role
 from hraft.simulation.machine.network import links_between
 from tests.support.node_clusters import ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome, set_command
 
+pytestmark = pytest.mark.integration
+
 MEGABIT_BYTES = 125_000
 LARGE_VALUE = "v" * 100_000
 SNAPSHOTS = SnapshotPolicy(entries_count=20, kept_entries_count=2)

@@ -10,6 +10,8 @@ import pytest
 from hraft.node.interface import StateMachine
 from hraft.simulation.cluster import Cluster, SafetyViolation
 
+pytestmark = pytest.mark.integration
+
 
 class Sum:
     """A sum. A wrong instance adds one too much at its third command."""

@@ -14,6 +14,8 @@ from hraft.raft.types import Role
 from hraft.simulation.cluster import Cluster
 from hraft.simulation.machine.network import Faults
 
+pytestmark = pytest.mark.integration
+
 TIMING = Timing(tick_seconds=0.02, heartbeat_interval_ticks=5, election_timeout_ticks=25)
 HEARTBEAT_SECONDS = 0.1
 TIMEOUT_SECONDS = 0.5

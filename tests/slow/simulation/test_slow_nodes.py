@@ -14,6 +14,8 @@ from hraft.simulation.hosting.client_driver import SimulatedClient
 from hraft.simulation.hosting.connections import PacketOutcome
 from tests.support.simulated_fleet import Fleet, Program
 
+pytestmark = pytest.mark.integration
+
 
 class Scene:
     """One client, which begins with a follower, and the paths of its requests."""

@@ -11,6 +11,8 @@ from hraft.simulation.machine.world_config import Selection
 from tests.support.upgrades import writing_at_level
 from tests.worlds.__main__ import run
 
+pytestmark = pytest.mark.integration
+
 
 def is_below_the_level(entry):
     return entry.configuration is None or entry.configuration.feature_level < FEATURE_LEVEL

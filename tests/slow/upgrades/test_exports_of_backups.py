@@ -8,6 +8,8 @@ from hraft.cli.backup.backup_reading import values_without_lease
 from hraft.cli.printing import field_bytes
 from tests.releases import RELEASES, unpack_data
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_backups_of_a_release_are_read(release, tmp_path):

@@ -16,6 +16,8 @@ from tests.slow.upgrades.route_forms import ROUTE_FORMS
 from tests.support.declared_commands import declared
 from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness
 
+pytestmark = pytest.mark.integration
+
 #: The node sets these fields, or they are always set.
 NOT_FROM_REQUESTS = {"User.index is not 0", "Once.line is not b''", "Put.only_live is not False"}
 #: Commands are generated only for the levels that a cluster reaches by itself. `ROUTE_FORMS` has the requests for these commands.

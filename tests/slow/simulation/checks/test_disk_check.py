@@ -17,6 +17,8 @@ from hraft.simulation.machine.trace import Violation
 from hraft.simulation.machine.world_config import draw_shape
 from hraft.storage.storage import Recovered, Storage
 
+pytestmark = pytest.mark.integration
+
 SEEDS_COUNT = 60
 
 

@@ -13,6 +13,8 @@ from hraft.kv.commands import Set, encode_command
 from hraft.kv.store import KeyValueStore
 from hraft.testing import Cluster, SafetyViolation
 
+pytestmark = pytest.mark.integration
+
 
 class Counters:
     def __init__(self, counts=()):

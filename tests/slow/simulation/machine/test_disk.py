@@ -6,7 +6,11 @@ import errno
 from random import Random
 from unittest import TestCase
 
+import pytest
+
 from hraft.simulation.machine.disk import Choose, SimulatedDisk
+
+pytestmark = pytest.mark.integration
 
 
 def worst_luck(low: int, high: int) -> int:

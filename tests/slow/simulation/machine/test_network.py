@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
@@ -21,6 +22,8 @@ from hraft.peers.interface import (
 )
 from hraft.raft.types import Envelope, TimeoutNow
 from hraft.simulation.machine.network import Faults, Network, SimulatedTransport
+
+pytestmark = pytest.mark.integration
 
 
 class End:

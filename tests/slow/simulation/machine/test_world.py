@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from unittest import TestCase, mock
 
+import pytest
+
 from hraft.simulation.machine.node import Observer
 from hraft.simulation.machine.trace import Violation
 from hraft.simulation.machine.world import World
 from hraft.simulation.machine.world_config import draw_shape
+
+pytestmark = pytest.mark.integration
 
 
 class WorldTests(TestCase):
