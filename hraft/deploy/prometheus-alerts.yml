@@ -1,5 +1,5 @@
 # Alert rules for Prometheus. Each names the page that explains it. All clusters are judged separately, by the label `cluster`, which
-# prometheus.yml sets. Test: tests/slow/prometheus-alerts.yml
+# prometheus.yml sets. Test: tests/deploy/prometheus-alerts.yml
 groups:
   - name: hraft
     rules:

@@ -1,4 +1,4 @@
-"""The check of tests/long/test_settings_models.py, with models that no earlier run has drawn.
+"""The check of tests/client/mirrors/test_settings_models.py, with models that no earlier run has drawn.
 
 Each run chooses a new seed, and prints it. To repeat a run, set HRAFT_MODELS_SEED to that seed. The same seed draws the same
 models as long as tests/support/drawn_models.py and the versions of Hypothesis, pydantic and msgspec stay the same.

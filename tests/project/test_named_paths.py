@@ -38,5 +38,5 @@ def test_the_paths_on_a_page_exist(page):
 
 
 def test_a_moved_file_is_found():
-    text = "See `hraft/server/monotonic_reactor.py`, server/reactor.py and `tests/PACKAGE`. Run `pytest tests/slow/test_*.py`."
+    text = "See `hraft/server/monotonic_reactor.py`, server/reactor.py and `tests/PACKAGE`. Run `pytest tests/kv/test_*.py`."
     assert ["hraft/server/monotonic_reactor.py", "server/reactor.py"] == [path for path in named_paths(text) if not exists(path)]

@@ -1,4 +1,4 @@
-"""The cases of the test oracle for split brain that tests/long leaves out."""
+"""The cases of the test oracle for split brain that tests/server/cluster/test_each_start_order.py leaves out."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Many more of the examples in tests/long/test_model_variables.py."""
+"""Many more of the examples in tests/cli/importing/model/test_model_variables_generated.py."""
 
 from importlib.util import find_spec
 

@@ -1,4 +1,4 @@
-"""Many more of the examples in tests/long/test_settings_files.py."""
+"""Many more of the examples in tests/client/mirrors/test_settings_files.py."""
 
 from importlib.util import find_spec
 

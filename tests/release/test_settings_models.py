@@ -1,4 +1,4 @@
-"""10,000 of the examples in tests/long/test_settings_models.py."""
+"""10,000 of the examples in tests/client/mirrors/test_settings_models.py."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Three real `twist hraft` processes lose their leader. tests/slow/process has the other failures of real nodes."""
+"""Three real `twist hraft` processes lose their leader. tests/system has the other failures of real nodes."""
 
 from __future__ import annotations
 

@@ -12,17 +12,17 @@ ALL_CASES = (
     "tests/node/test_capacity.py",
     "tests/node/test_service_contradiction.py",
     "tests/node/test_service_disk_faults.py",
-    "tests/slow/edges/test_broken_streams.py::test_a_full_disk",
-    "tests/slow/faults/",
-    "tests/slow/simulation/checks/test_disk_check.py",
-    "tests/slow/simulation/test_scenarios_disks.py",
-    "tests/slow/simulation/test_start_orders.py",
-    "tests/slow/upgrades/test_data.py",
-    "tests/slow/upgrades/test_exports_of_backups.py",
-    "tests/slow/upgrades/test_store_releases.py",
+    "tests/cli/test_broken_streams.py::test_a_full_disk",
+    "tests/system/faults/",
+    "tests/simulation/checks/test_disk_check.py",
+    "tests/node/test_scenarios_disks.py",
+    "tests/server/cluster/test_start_orders.py",
+    "tests/system/upgrades/test_data.py",
+    "tests/system/upgrades/test_exports_of_backups.py",
+    "tests/system/upgrades/test_store_releases.py",
 )
 #: A commit runs none of these slow tests, because a fault in the lab cannot harm a cluster.
-NO_CASES = ("tests/lab/", "tests/slow/lab/", "tests/slow/process/test_process_lab_")
+NO_CASES = ("tests/lab/",)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -1,4 +1,4 @@
-"""`hraft deploy kubernetes` prints a manifest in which the options stay text. tests/slow/process runs it."""
+"""`hraft deploy kubernetes` prints a manifest in which the options stay text. tests/release/integrations runs it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The periods and arguments of `hraft once`. tests/long/process/test_process_once.py runs commands."""
+"""The periods and arguments of `hraft once`. tests/cli/locking/test_once_real_nodes.py runs commands."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from tests.release.chaos.faults import FAULTS, Fault
 from tests.release.chaos.links import Network
 from tests.release.chaos.python_clients import PythonClients
 from tests.release.chaos.stage import Stage
-from tests.slow.faults.mounts import forgetful_disk
+from tests.system.faults.mounts import forgetful_disk
 
 START_SECONDS = 60.0
 #: Maximum number of simultaneous faults, and the time between them.

@@ -11,7 +11,7 @@ from pathlib import Path
 from tests.release.chaos.clients import Record
 from tests.release.chaos.links import Conditions, Network
 from tests.release.chaos.nodes import CURRENT_SOURCE, Node
-from tests.slow.faults.mounts import ForgetfulMount
+from tests.system.faults.mounts import ForgetfulMount
 
 
 class Stage:
