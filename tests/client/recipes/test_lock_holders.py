@@ -179,8 +179,9 @@ def test_a_second_signal_leaves_no_lock_behind(node, start_holder, words):
 
 def test_a_signal_ends_the_wait_for_a_password(start_holder, tmp_path):
     prompt = """
-import time
+import signal, time
 from hraft.cli import session
+signal.signal(signal.SIGINT, signal.default_int_handler)  # A test run in the background ignores this signal.
 session.credentials_of = lambda *_: (print("Password:", flush=True), time.sleep(600))
 """
     process = start_holder(prompt + COMMAND, "lock", "job", *JOB)
