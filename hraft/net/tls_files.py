@@ -18,7 +18,8 @@ PEM_FILE_BYTES = 1024 * 1024
 DAMAGED_CERTIFICATE = "one of its certificates is damaged"
 
 _BEGIN_CERTIFICATE = "-----BEGIN CERTIFICATE-----"
-_MARKER_WORDS = re.compile(r"(BEGIN|END)\s[A-Z0-9 ]{0,20}(CERTIFICATE|PRIVATE KEY)\b")
+#: An editor may have turned the hyphens into dashes. The words alone can be part of a comment.
+_MARKER_WORDS = re.compile(r"(--|[\u2010-\u2015])\s*(BEGIN|END)\s[A-Z0-9 ]{0,20}(CERTIFICATE|PRIVATE KEY)\b")
 _MARKER_LINE = re.compile(r"-----(BEGIN|END) [A-Z0-9]+( [A-Z]+)*-----[ \t\r]*")
 
 
@@ -92,6 +93,6 @@ def _read_pem(where: str, path: str) -> str:
         if _MARKER_WORDS.search(line) and not _MARKER_LINE.fullmatch(line):
             raise CertificateUnusable(
                 f"{where}: line {number}: each -----BEGIN ...----- and -----END ...----- needs a line of its own, "
-                "without indentation, quotes or invisible characters"
+                "without indentation, #, quotes or invisible characters such as a byte order mark"
             )
     return text.encode("ascii", "replace").decode()

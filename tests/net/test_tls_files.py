@@ -30,11 +30,13 @@ USABLE = {
     "no last newline": BOTH.rstrip().encode(),
     "spaces at the ends": BOTH.replace("\n", " \n").encode(),
     "comments": f"subject=Zoë's CA\n{FIRST}\n# FRONT-END CA\n{SECOND}that was all\n".encode("latin-1"),
+    "comments in capitals": f"# BACKEND CA CERTIFICATE\n{FIRST}# END ENTITY CERTIFICATE\n{SECOND}".encode(),
     "a key between": (FIRST + KEY + SECOND).encode(),
     "a repeated certificate": (BOTH + FIRST).encode(),
 }
 UNUSABLE = {
     "indented": ((FIRST + indent(SECOND, "  ")).encode(), "needs a line of its own"),
+    "typographic dashes": ((FIRST + SECOND.replace("-----", "\u2014\u2013")).encode(), "needs a line of its own"),
     "glued": ((FIRST.rstrip() + SECOND).encode(), "needs a line of its own"),
     "commented out": ((FIRST + indent(SECOND, "# ")).encode(), "needs a line of its own"),
     "second in one line": ((FIRST + " ".join(SECOND.split())).encode(), "needs a line of its own"),
