@@ -174,7 +174,7 @@ def compare(arguments: argparse.Namespace) -> None:
         print(f"round trip with the delay: {ping_ms:.2f} ms measured, {arguments.round_trip_ms:g} ms requested")
     else:
         print("\n".join(_shares(rows, floor)))
-    # The build options of Python matter more than its version; see docs/performance.md, "Which Python".
+    # The build options of Python matter more than its version; see docs/reference/performance.md, "Which Python".
     print(f"hraft's interpreter: {platform.python_implementation()} {sys.version.splitlines()[0]}")
     print("resident memory of the largest node, MiB: " + ", ".join(f"{name} {size}" for name, size in memory.items()))
     if arguments.json:

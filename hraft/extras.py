@@ -29,7 +29,7 @@ def explain_missing(feature: str, module: str, extra: str) -> str:
     """Return the error message for a feature that needs a missing module."""
     return (
         f"{feature} needs the module {module!r}, which is missing: "
-        f"repeat your installation command with the extra `{extra}` (see docs/deploying.md#extras)"
+        f"repeat your installation command with the extra `{extra}` (see docs/operate/deploying.md#extras)"
     )
 
 

@@ -12,7 +12,7 @@ from aetcd import rpc
 
 from benchmarks.endurance.driver import TTL_SECONDS, Driver, Failed, LeaseGone, Record
 
-#: Revisions of etcd's API are higher by this much (docs/etcd.md). Drivers return those of hraft's own API.
+#: Revisions of etcd's API are higher by this much (docs/integrate/etcd.md). Drivers return those of hraft's own API.
 _OFFSET = 1
 _OPTIONS = {
     "grpc.enable_http_proxy": 0,

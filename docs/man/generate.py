@@ -1,6 +1,6 @@
 """The manual pages and the lists in docs/, made from the code.
 
-python docs/man/generate.py            write docs/man/*.1, and the ends of options.md, metrics.md, api.md and commands.md
+python docs/man/generate.py            write docs/man/*.1, and the ends of the generated pages in docs/reference
 python docs/man/generate.py --check    only say whether they are what would be written (exit status 1 if not)
 """
 
@@ -26,7 +26,9 @@ DESCRIPTION = (
     "Reads and changes the data of an hraft cluster, and manages its nodes. The options can also follow the command. "
     "A DURATION is a number of seconds, or a time such as 90s, 5m, 1h30m or PT5M."
 )
-SEE_ALSO = "The documentation has docs/operating.md for operators, and docs/options.md with all environment variables."
+SEE_ALSO = (
+    "The documentation has docs/operate/running.md for operators, and docs/reference/options.md with all environment variables."
+)
 #: The text of a page before this line is written by hand.
 MARK = "<!-- docs/man/generate.py writes the rest of this page. -->\n"
 
@@ -35,10 +37,11 @@ def pages() -> dict[str, str]:
     """Each page's file name and text."""
     texts = {"hraft.1": _page(_of_hraft()), "twist-hraft.1": _page(_of_twist())}
     for name, lines in (
-        ("../options.md", lists.options()),
-        ("../metrics.md", lists.metrics()),
-        ("../commands.md", _commands_in_markdown()),
-        ("../api.md", python_api.reference()),
+        ("../reference/options.md", lists.options()),
+        ("../reference/metrics.md", lists.metrics()),
+        ("../reference/commands.md", _commands_in_markdown()),
+        ("../reference/api.md", python_api.of_clients()),
+        ("../reference/api-embedding.md", python_api.of_embedding_and_testing()),
     ):
         texts[name] = (FOLDER / name).read_text("utf-8").partition(MARK)[0] + MARK + _page(lines)
     return texts

@@ -26,7 +26,7 @@ def _file_name_of(lesson: str, without: str | None = None) -> str:
 
 
 def _path_of(lesson: str, without: str | None = None) -> str:
-    return f"lessons/{_file_name_of(lesson, without)}"
+    return f"learn/lessons/{_file_name_of(lesson, without)}"
 
 
 def _links_of(lesson: str, without: str | None) -> list[tuple[str, str]]:
@@ -61,6 +61,6 @@ def on_page_markdown(markdown: str, **_: Any) -> str:
         title = texts[lesson].splitlines()[0].removeprefix("# ")
         harm = ""
         if rule := RULE_OF_LESSON.get(lesson):
-            harm = f"[without {rule}]({_path_of(lesson, rule)})"
-        rows.append(f"| [{lesson}]({_path_of(lesson)}) | {title} | {harm} |")
+            harm = f"[without {rule}](lessons/{_file_name_of(lesson, rule)})"
+        rows.append(f"| [{lesson}](lessons/{_file_name_of(lesson)}) | {title} | {harm} |")
     return markdown.replace(PLACEHOLDER, "\n".join(rows))

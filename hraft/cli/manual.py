@@ -12,5 +12,5 @@ def manual_location() -> str:
     while folder != os.path.dirname(folder):
         candidates.append(os.path.join(folder, "share", "doc", "hraft"))
         folder = os.path.dirname(folder)
-    found = (each for each in candidates if os.path.isfile(os.path.join(each, "split-brain.md")))
+    found = (each for each in candidates if os.path.isfile(os.path.join(each, "operate", "split-brain.md")))
     return f"The manual, which messages call docs/, is in {next(found, 'the repository of hraft')}"

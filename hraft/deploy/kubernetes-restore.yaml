@@ -1,4 +1,4 @@
-# A new volume for the first node, and a pod in which `hraft restore` can write to it: see docs/kubernetes.md.
+# A new volume for the first node, and a pod in which `hraft restore` can write to it: see docs/operate/kubernetes.md.
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -1,4 +1,4 @@
-"""The etcd 3.5 v3 API, which lets clients that were written for etcd use hraft (docs/etcd.md).
+"""The etcd 3.5 v3 API, which lets clients that were written for etcd use hraft (docs/integrate/etcd.md).
 
 The main modules are:
 

@@ -198,7 +198,7 @@ class HttpSite(ServerFactory):
             self._warned_at = now
             _log.warn(
                 "refusing new clients: the limit of {count} connections is reached; raise the open file limit or add memory: "
-                "docs/capacity.md#many-programs",
+                "docs/operate/running.md#many-programs",
                 count=self.connections_limit,
             )
 

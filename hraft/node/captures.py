@@ -36,7 +36,7 @@ SLICE_SECONDS = 0.02
 #: The longest time for which entries wait while another thread reads an iterator.
 ITERATOR_WAIT_SECONDS = 3.0
 
-MANUAL = "docs/embedding.md#large-states"
+MANUAL = "docs/use/embedding.md#large-states"
 
 Method = Literal["snapshot", "canonical_lines"]
 

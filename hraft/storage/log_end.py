@@ -13,7 +13,7 @@ created, before the first batch in that segment is acknowledged. Routine updates
 write of `commit.json`, up to five times a second, and within about a second after any other change of the log.
 
 So the node cannot detect the loss of entries that the file does not cover yet, or that an older copy replaces both the log and
-this file (docs/damaged-files.md). The node then starts without these entries, and can help to elect a leader
+this file (docs/operate/backups.md#damaged-files). The node then starts without these entries, and can help to elect a leader
 that lacks acknowledged writes. A member that has applied such a write stops serving requests, keeps its files, and raises the
 alarm `state_differs`. The alarm can be delayed by up to ten minutes. It is never raised if a snapshot from the leader replaces
 the member's data first.

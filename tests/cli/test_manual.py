@@ -13,6 +13,7 @@ from tests.cli.cli_doubles import run
 def test_the_help_and_the_doctor_name_the_directory_of_the_pages(tmp_path, monkeypatch, packages, pages):
     monkeypatch.setattr(manual, "__file__", str(tmp_path / packages / "hraft" / "cli" / "manual.py"))
     (tmp_path / pages).mkdir(parents=True)
-    (tmp_path / pages / "split-brain.md").touch()
+    (tmp_path / pages / "operate").mkdir()
+    (tmp_path / pages / "operate/split-brain.md").touch()
     for words in (["--help"], ["doctor", "--dir", str(tmp_path)]):
         assert f"is in {tmp_path / pages}\n" in run(None, *words)[1]

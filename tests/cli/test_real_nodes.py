@@ -1,4 +1,4 @@
-"""The `hraft` command with real nodes: the examples of docs/command-line.md, and commands that run under a lock."""
+"""The `hraft` command with real nodes: the examples of docs/use/command-line.md, and commands that run under a lock."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.requirements import needs_program
 
 pytestmark = pytest.mark.long
 
-PAGE = ROOT / "docs" / "command-line.md"
+PAGE = ROOT / "docs" / "use/command-line.md"
 
 
 class Shell:

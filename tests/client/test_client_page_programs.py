@@ -1,4 +1,4 @@
-"""The programs of docs/client.md run through a `kill -9` of the leader, and so does that of docs/tutorial.md."""
+"""The programs of docs/use/client.md run through a `kill -9` of the leader, and so does that of docs/start/tutorial.md."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_a_program_survives_its_leader(cluster: ProcessCluster, program: str) ->
 
 def test_the_program_with_a_watch(hraft_node):
     """It prints the lines that the page shows."""
-    program = example("client.md", "client.watch(")
+    program = example("use/client.md", "client.watch(")
     ending = program + '        if event.kind == "delete":\n            break\n'
     command = [sys.executable, "-c", ending]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
@@ -55,7 +55,7 @@ def test_the_application_of_the_tutorial(cluster: ProcessCluster) -> None:
     nodes = cluster.start(3)
     environment = {**cluster.environment, "HRAFT_ENDPOINTS": ",".join(f"http://{node.http_address}" for node in nodes)}
     cluster.write_all({"web/settings/greeting": "Hi", "web/settings/pause_seconds": "0.01"})
-    program = example("tutorial.md", "client.elect(")
+    program = example("start/tutorial.md", "client.elect(")
 
     def number() -> int:
         return int(cluster.leader().get("greetings") or 0)

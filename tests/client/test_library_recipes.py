@@ -36,7 +36,11 @@ def test_one_worker_runs_the_jobs_and_another_continues_after_it_is_killed(clust
         return [line.split() for line in path.read_text().split("\n")[:-1]] if path.exists() else []
 
     cluster.start(1)
-    source = example("libraries.md", "AsyncIOScheduler").replace('minute="*/5"', 'second="*"').replace("seconds=10", "seconds=2")
+    source = (
+        example("integrate/libraries.md", "AsyncIOScheduler")
+        .replace('minute="*/5"', 'second="*"')
+        .replace("seconds=10", "seconds=2")
+    )
     with WebServer(cluster, "service", source + JOB, "uvicorn", "--port", "{port}", workers_count=2) as server:
         wait_until(lambda: len(lines("workers")) == 2, "both workers have started")
         count = len(lines("runs"))
@@ -54,7 +58,7 @@ def test_one_worker_runs_the_jobs_and_another_continues_after_it_is_killed(clust
 def test_base_settings_combine_keys_and_the_environment(hraft_node, may_block, monkeypatch, model, page_size):
     monkeypatch.setenv("SHOP_DATABASE_PASSWORD", "s3cret")
     monkeypatch.setenv("SHOP_PAGE_SIZE", "30")
-    first, last = example("settings.md", "class Settings(BaseSettings)").split("settings = Blocking")
+    first, last = example("use/settings.md", "class Settings(BaseSettings)").split("settings = Blocking")
     names = {"__name__": "example"}
     exec(f"{first}{example('settings.md', 'class Overridable')}settings = Blocking{last.replace('Settings', model)}", names)
     with names["settings"] as settings, BlockingClient() as client:

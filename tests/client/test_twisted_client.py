@@ -48,7 +48,7 @@ class Node(Resource):
 
 
 class StubTests(SynchronousTestCase):
-    """The client with treq.testing.StubTreq, as in docs/api.md#twistedclient."""
+    """The client with treq.testing.StubTreq, as in docs/reference/api.md#twistedclient."""
 
     def test_without_a_network(self) -> None:
         """Calls need neither a network nor a running reactor."""

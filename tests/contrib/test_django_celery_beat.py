@@ -1,4 +1,4 @@
-"""The recipe of docs/libraries.md for the real django-celery-beat."""
+"""The recipe of docs/integrate/libraries.md for the real django-celery-beat."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.requirements import needs_library
 
 pytestmark = [pytest.mark.long, needs_library("django_celery_beat")]
 
-RECIPE = example("libraries.md", "DatabaseScheduler")
+RECIPE = example("integrate/libraries.md", "DatabaseScheduler")
 SETTINGS = """
 INSTALLED_APPS = ["django_celery_beat"]
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.sqlite"}}
@@ -71,7 +71,7 @@ def test_another_machine_takes_over_and_repeats_no_daily_task(cluster):
     create_project(cluster, RECIPE)
     with Program(cluster, "admin", "admin") as admin:
         assert 0 == admin.process.wait(PATIENCE_SECONDS), admin.log()
-    [(lock, beat)] = re.findall(r"    (hraft lock .* --) (celery .*)", (DOCS / "libraries.md").read_text("utf-8"))
+    [(lock, beat)] = re.findall(r"    (hraft lock .* --) (celery .*)", (DOCS / "integrate/libraries.md").read_text("utf-8"))
     command = (*lock.replace("--ttl 15", "--ttl 8").split(), sys.executable, "-m", *beat.split(), "--loglevel", "INFO")
     with Program(cluster, "first", *command) as first:
         wait_for_both_kinds(first)

@@ -1,4 +1,4 @@
-"""The applications of docs/rate-limits.md, each with four real workers."""
+"""The applications of docs/integrate/libraries.md#rate-limits, each with four real workers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SERVERS = {"flask_limiter": GUNICORN, "slowapi": (*GUNICORN, "--worker-class", "
 
 def start(cluster, library, arguments, workers_count, **options):
     uri = f"hraft://{','.join(node.http_address for node in cluster.nodes)}"
-    source = example("rate-limits.md", f"from {library} ").replace('"hraft://host1:11000,host2:11000"', repr(uri))
+    source = example("integrate/libraries.md", f"from {library} ").replace('"hraft://host1:11000,host2:11000"', repr(uri))
     source = source.replace("=options", f"=options | {options}, {arguments}")
     return WebServer(cluster, "service", source, *SERVERS[library], workers_count=workers_count)
 

@@ -307,7 +307,7 @@ def test_a_flag_that_was_imported_as_settings_names_the_option(flags, caplog):
 
 
 def test_the_test_of_the_recipe(tmp_path):
-    (tmp_path / "test_flag.py").write_text(example("flags.md", "HraftProvider") + example("flags.md", "provider.sync"))
+    (tmp_path / "test_flag.py").write_text(example("use/flags.md", "HraftProvider") + example("use/flags.md", "provider.sync"))
     subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:twisted", "-o", "hraft_isolate=true"], cwd=tmp_path, check=True
     )
@@ -356,8 +356,8 @@ def test_slips_in_the_arguments_name_the_correct_form(flags, caplog):
 
 def test_the_recipe(flags, node, monkeypatch):  # noqa: F811
     monkeypatch.setenv("HRAFT_ENDPOINTS", node.url)
-    flags.put(checkout=(DOCS / "flags.md").read_text("utf-8").partition("web/flags/checkout '")[2].partition("'")[0])
-    program = example("flags.md", "HraftProvider") + "print(has_checkout(7, 'a@example.com'), has_checkout(7, 'a@b.org'))"
+    flags.put(checkout=(DOCS / "use/flags.md").read_text("utf-8").partition("web/flags/checkout '")[2].partition("'")[0])
+    program = example("use/flags.md", "HraftProvider") + "print(has_checkout(7, 'a@example.com'), has_checkout(7, 'a@b.org'))"
     assert "True False\n" == subprocess.check_output([sys.executable, "-c", program], stderr=subprocess.STDOUT, text=True)
 
 
@@ -377,4 +377,4 @@ print(os.waitstatus_to_exitcode(os.wait()[1]))
 def test_a_child_can_check_a_flag_that_another_thread_was_checking_at_the_fork(flags, node, monkeypatch):  # noqa: F811
     monkeypatch.setenv("HRAFT_ENDPOINTS", node.url)
     flags.put(checkout="99.99%")
-    assert b"11\n" == subprocess.check_output([sys.executable, "-c", example("flags.md", "HraftProvider") + FORK])
+    assert b"11\n" == subprocess.check_output([sys.executable, "-c", example("use/flags.md", "HraftProvider") + FORK])

@@ -42,53 +42,53 @@ tests:
           - exp_labels: {severity: warning, job: hraft, cluster: bad, instance: b0, use: peers, error: damaged}
             exp_annotations:
               summary: "cluster bad: b0 cannot use its certificate files, and would not start again: damaged"
-              runbook: docs/errors.md#hraftcertificatefilesinvalid
+              runbook: docs/reference/errors.md#hraftcertificatefilesinvalid
       - eval_time: 20m
         alertname: HraftLeasesRunOut
         exp_alerts:
           - exp_labels: {cluster: bad, severity: warning}
-            exp_annotations: {summary: "cluster bad: 80 % or more of all leases are in use, and each lock needs one", runbook: docs/errors.md#hraftleasesrunout}
+            exp_annotations: {summary: "cluster bad: 80 % or more of all leases are in use, and each lock needs one", runbook: docs/reference/errors.md#hraftleasesrunout}
       - eval_time: 20m
         alertname: HraftConnectionsRunOut
         exp_alerts:
           - exp_labels: {cluster: bad, instance: b0, job: hraft, severity: warning}
-            exp_annotations: {summary: "cluster bad: b0 lacks the connections for the clients of a failed node", runbook: docs/capacity.md#many-programs}
+            exp_annotations: {summary: "cluster bad: b0 lacks the connections for the clients of a failed node", runbook: docs/operate/running.md#many-programs}
           - exp_labels: {cluster: bad, instance: b1, job: hraft, severity: warning}
-            exp_annotations: {summary: "cluster bad: b1 lacks the connections for the clients of a failed node", runbook: docs/capacity.md#many-programs}
+            exp_annotations: {summary: "cluster bad: b1 lacks the connections for the clients of a failed node", runbook: docs/operate/running.md#many-programs}
       - eval_time: 20m
         alertname: HraftStoreFillsUp
         exp_alerts:
           - exp_labels: {cluster: bad, instance: b0, job: hraft, severity: warning}
-            exp_annotations: {summary: "cluster bad: the store uses 80 % or more of the quota of b0", runbook: docs/errors.md#hraftstorefillsup}
+            exp_annotations: {summary: "cluster bad: the store uses 80 % or more of the quota of b0", runbook: docs/reference/errors.md#hraftstorefillsup}
       - eval_time: 20m
         alertname: HraftNoLeader
         exp_alerts:
           - exp_labels: {cluster: bad, severity: critical}
-            exp_annotations: {summary: "cluster bad: no leader, writes are unavailable", runbook: docs/errors.md#hraftnoleader}
+            exp_annotations: {summary: "cluster bad: no leader, writes are unavailable", runbook: docs/reference/errors.md#hraftnoleader}
       - eval_time: 20m
         alertname: HraftClusterUnreachable
         exp_alerts:
           - exp_labels: {cluster: down, severity: critical}
             exp_annotations: &unreachable
               summary: "cluster down: Prometheus cannot read any node; all are down, or its network, login or certificates are wrong"
-              runbook: docs/errors.md#hraftclusterunreachable
+              runbook: docs/reference/errors.md#hraftclusterunreachable
       - eval_time: 20m
         alertname: HraftNodeDown
         exp_alerts:
           - exp_labels: {cluster: degraded, severity: warning, job: hraft, instance: d0}
-            exp_annotations: {summary: "cluster degraded: d0 does not respond", runbook: docs/errors.md#hraftnodedown}
+            exp_annotations: {summary: "cluster degraded: d0 does not respond", runbook: docs/reference/errors.md#hraftnodedown}
           - exp_labels: {cluster: down, severity: warning, job: hraft, instance: x0}
-            exp_annotations: {summary: "cluster down: x0 does not respond", runbook: docs/errors.md#hraftnodedown}
+            exp_annotations: {summary: "cluster down: x0 does not respond", runbook: docs/reference/errors.md#hraftnodedown}
       - eval_time: 20m
         alertname: HraftStateDiffers
         exp_alerts:
           - exp_labels: {cluster: bad, severity: critical}
-            exp_annotations: {summary: "cluster bad: members have different data after the same log entry", runbook: docs/errors.md#state_differs}
+            exp_annotations: {summary: "cluster bad: members have different data after the same log entry", runbook: docs/reference/errors.md#state_differs}
       - eval_time: 20m
         alertname: HraftLeaderChangesOften
         exp_alerts:
           - exp_labels: {cluster: bad, severity: warning}
-            exp_annotations: {summary: "cluster bad: the leader has changed more than five times in 15 minutes", runbook: docs/errors.md#hraftleaderchangesoften}
+            exp_annotations: {summary: "cluster bad: the leader has changed more than five times in 15 minutes", runbook: docs/reference/errors.md#hraftleaderchangesoften}
   # Two members of `bad` see another cluster. A node of `good` sees one only until that cluster has shut down by itself.
   - interval: 1m
     input_series:
@@ -102,7 +102,7 @@ tests:
         alertname: HraftSplitBrain
         exp_alerts:
           - exp_labels: {cluster: bad, severity: critical}
-            exp_annotations: {summary: "cluster bad: a node has detected another cluster; run hraft doctor before you restart any node", runbook: docs/errors.md#split_brain}
+            exp_annotations: {summary: "cluster bad: a node has detected another cluster; run hraft doctor before you restart any node", runbook: docs/reference/errors.md#split_brain}
   # Two jobs, and the same instance name in each cluster. One node is restarted twice, and one again and again between the scrapes.
   - interval: 1m
     input_series:
@@ -115,7 +115,7 @@ tests:
         alertname: HraftNodeRestarts
         exp_alerts:
           - exp_labels: {cluster: bad, instance: n0, job: hraft-test, severity: warning}
-            exp_annotations: {summary: "cluster bad: n0 has restarted three times or more in 15 minutes", runbook: docs/errors.md#hraftnoderestarts}
+            exp_annotations: {summary: "cluster bad: n0 has restarted three times or more in 15 minutes", runbook: docs/reference/errors.md#hraftnoderestarts}
       - {eval_time: 30m, alertname: HraftNodeRestarts, exp_alerts: []}
       - eval_time: 15m
         alertname: HraftClusterUnreachable
@@ -132,7 +132,7 @@ tests:
         alertname: HraftNodeDown
         exp_alerts:
           - exp_labels: {cluster: down, severity: warning, job: shop/hraft, instance: x0}
-            exp_annotations: {summary: "cluster down: x0 does not respond", runbook: docs/errors.md#hraftnodedown}
+            exp_annotations: {summary: "cluster down: x0 does not respond", runbook: docs/reference/errors.md#hraftnodedown}
       - eval_time: 15m
         alertname: HraftClusterUnreachable
         exp_alerts:

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.integration
 
 DEPLOY = ROOT / "hraft" / "deploy"
 CONTAINERS = ROOT / "docs" / "deploy"
-PAGE = (ROOT / "docs" / "deploying.md").read_text("utf-8")
+PAGE = (ROOT / "docs" / "operate/deploying.md").read_text("utf-8")
 #: Options for the socket units, as version 0.2 documents them.
 HANDED_OVER = (
     "--haddr systemd:domain=INET6:name=http --haddr-adv n0:11000 --raddr systemd:domain=INET6:name=raft --raddr-adv n0:12000"
@@ -68,7 +68,7 @@ def test_the_socket_units_match_the_options(name: str) -> None:
     [endpoint] = re.findall(r"systemd:\S+", text)
     assert f"name={name}" in endpoint
     assert endpoint in HANDED_OVER
-    assert endpoint in (ROOT / "docs" / "operating.md").read_text("utf-8")
+    assert endpoint in (ROOT / "docs" / "operate/running.md").read_text("utf-8")
 
 
 @pytest.mark.parametrize("name", ["http", "raft"])
@@ -220,7 +220,7 @@ def test_a_lost_leader_is_reported_within_a_minute(tmp_path: Path) -> None:
     """With the intervals of prometheus.yml. Prometheus evaluates its rules only once a minute by default."""
     folder = ROOT / "hraft" / "deploy"
     intervals = yaml.safe_load((folder / "prometheus.yml").read_text("utf-8"))["global"]
-    annotations = {"summary": "cluster c: no leader, writes are unavailable", "runbook": "docs/errors.md#hraftnoleader"}
+    annotations = {"summary": "cluster c: no leader, writes are unavailable", "runbook": "docs/reference/errors.md#hraftnoleader"}
     alert = {"exp_labels": {"cluster": "c", "severity": "critical"}, "exp_annotations": annotations}
     test = {
         "interval": intervals["scrape_interval"],

@@ -58,7 +58,7 @@ def keys_of(document):
 
 
 def with_default_arguments(model, table, instance=None):
-    """Return a document with the arguments of each default instance below which it sets a field, as docs/settings.md says."""
+    """Return a document with the arguments of each default instance below which it sets a field, as docs/use/settings.md says."""
     passed = getattr(instance, "model_fields_set", None) if type(instance) is model else None
     for field in fields(model):
         is_argument = instance is not None and (passed is None or field.attribute in passed)

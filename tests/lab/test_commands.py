@@ -106,5 +106,5 @@ def test_wrong_command_lines(file):
 def test_the_manual_quotes_a_real_report(file):
     file.write_text(switched("any-log"))
     steps = "campaign n1; deliver n1->n2 n2->n1; propose n1 c; deliver n1->n3 n3->n1; campaign n2; deliver n2->n3 n3->n2"
-    [quoted] = re.findall(r"```text\n(.*?)```", (ROOT / "docs" / "lab.md").read_text("utf-8"), re.DOTALL)
+    [quoted] = re.findall(r"```text\n(.*?)```", (ROOT / "docs" / "learn/lab.md").read_text("utf-8"), re.DOTALL)
     assert hraft("study", "-", "--with", file, typed=steps.replace(";", "\n")).endswith(quoted)

@@ -1,4 +1,4 @@
-"""The table of HTTP error codes in docs/errors.md has exactly the codes of the source."""
+"""The table of HTTP error codes in docs/reference/errors.md has exactly the codes of the source."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def codes_of_the_source() -> set[str]:
 
 def codes_of_the_table() -> list[str]:
     """Return the codes of the rows that have a status and advice."""
-    page = (ROOT / "docs" / "errors.md").read_text("utf-8")
+    page = (ROOT / "docs" / "reference/errors.md").read_text("utf-8")
     section = page.partition("### HTTP error codes")[2].partition("\n#")[0]
     cells = re.findall(r"^\| (`.+`) \| \d[\d, ]+ \| \S.* \|$", section, re.MULTILINE)
     return re.findall(r"`(\w+)`", " ".join(cells))

@@ -101,7 +101,7 @@ def test_the_tutorial(cluster: ProcessCluster) -> None:
     nodes = [cluster.node() for _ in range(3)]
     addresses = {f"localhost:1100{number}": node.http_address for number, node in enumerate(nodes)}
     addresses |= {f"localhost:1200{number}": node.raft_address for number, node in enumerate(nodes)}
-    reader = Reader(cluster, "tutorial.md", addresses)
+    reader = Reader(cluster, "start/tutorial.md", addresses)
     starts = reader.commands("twist hraft").splitlines()
     starts[0] = starts[0].replace("hraft", reader.localised("hraft --haddr localhost:11000 --raddr localhost:12000"))
     for node, command in zip(nodes, starts, strict=True):
@@ -117,7 +117,7 @@ def test_the_tutorial(cluster: ProcessCluster) -> None:
 
     output = reader.run(reader.commands("Good morning"))
     reader.sees(lambda: output)
-    for name, program in zip(("hello.py", "greeter.py"), examples("tutorial.md"), strict=True):
+    for name, program in zip(("hello.py", "greeter.py"), examples("start/tutorial.md"), strict=True):
         (cluster.folder / name).write_text(program)
     output = reader.run(reader.commands("hello.py"))
     reader.sees(lambda: output)
@@ -163,7 +163,7 @@ def test_the_tutorial(cluster: ProcessCluster) -> None:
 
 @pytest.mark.not_in_production(reason="the page shows the revisions of a fresh store")
 def test_the_calls_of_the_client_page(hraft_node, tmp_path) -> None:
-    session = "\n".join(re.findall(r"```pycon\n(.*?)```", (DOCS / "client.md").read_text("utf-8"), re.DOTALL))
+    session = "\n".join(re.findall(r"```pycon\n(.*?)```", (DOCS / "use/client.md").read_text("utf-8"), re.DOTALL))
     assert "client.get(" in session
     (tmp_path / "session.txt").write_text(session)
     command = [sys.executable, "-m", "doctest", str(tmp_path / "session.txt")]
@@ -179,8 +179,8 @@ def deploy(cluster: ProcessCluster, omissions: tuple[str, ...] = ("", "", "")) -
     machines = {f"n{number}.example": cluster.node() for number in range(3)}
     addresses = {f"{host}:11000": node.http_address for host, node in machines.items()}
     addresses |= {f"{host}:12000": node.raft_address for host, node in machines.items()}
-    reader = Reader(cluster, "deploying.md", addresses)
-    _, secrets, start, _ = blocks_of("deploying.md", "systemd")
+    reader = Reader(cluster, "operate/deploying.md", addresses)
+    _, secrets, start, _ = blocks_of("operate/deploying.md", "systemd")
     secrets = secrets.replace("--host ", "--host localhost --host ")
     reader.run(f"exec <<< 'correct horse'; scp() {{ :; }}\n{secrets}")
     nodes = []
@@ -230,7 +230,7 @@ def test_the_doctor_and_a_program_in_a_deployed_cluster(cluster: ProcessCluster)
 
     user = [line for line in reader.commands("hraft users add web").splitlines() if "hraft users" in line]
     reader.run("\n".join([*user, "cp secrets/ca.pem ."]))
-    program = reader.localised(example("client.md", "cacert="))
+    program = reader.localised(example("use/client.md", "cacert="))
     environment = {name: value for name, value in cluster.environment.items() if not name.startswith("HRAFT_")}
     command = [sys.executable, "-c", program]
     assert "1\n" == subprocess.check_output(command, cwd=cluster.folder, env=environment, text=True, timeout=PATIENCE_SECONDS)
@@ -239,7 +239,7 @@ def test_the_doctor_and_a_program_in_a_deployed_cluster(cluster: ProcessCluster)
 def test_the_backup_drill_leaves_the_running_cluster_alone(cluster: ProcessCluster) -> None:
     _, nodes = deploy(cluster)
     copy = cluster.node()
-    reader = Reader(cluster, "backups.md", {"localhost:11900": copy.http_address, "localhost:12900": copy.raft_address})
+    reader = Reader(cluster, "operate/backups.md", {"localhost:11900": copy.http_address, "localhost:12900": copy.raft_address})
     reader.run("hraft put web/settings/colour green; hraft put web/orders/1 tea; hraft put web/orders/2 coffee")
     output = reader.run(reader.commands("hraft backup"))
     reader.sees(lambda: output, with_any_number())

@@ -34,7 +34,7 @@ def deployed(cluster: ProcessCluster) -> Node:
     shell(cluster, f"umask 077; {admin}")
     [started] = cluster.start(1, *PATIENT, f"--auth=file:{cluster.folder}/users")
     cluster.environment.update(HRAFT_ENDPOINTS=started.http_address, HRAFT_TOKEN_FILE="admin.token")
-    shell(cluster, re.sub("(export|hraft backup) .*", "", first_block("deploying.md", "After the start")))
+    shell(cluster, re.sub("(export|hraft backup) .*", "", first_block("operate/deploying.md", "After the start")))
     return started
 
 
@@ -70,8 +70,8 @@ def check_output(page: str, output: str) -> None:
 
 @pytest.mark.usefixtures("node")
 def test_a_backup_is_written_with_and_without_compression(cluster: ProcessCluster) -> None:
-    check_output("backups.md", shell(cluster, first_block("backups.md", "Backups")))
-    shell(cluster, line_of("backups.md", "gzip"))
+    check_output("operate/backups.md", shell(cluster, first_block("operate/backups.md", "Backups")))
+    shell(cluster, line_of("operate/backups.md", "gzip"))
     assert b"coffee" in gzip.decompress((cluster.folder / "today.gz").read_bytes())
 
 
@@ -81,7 +81,7 @@ def test_the_steps_for_systemd_let_the_node_write_backups(cluster: ProcessCluste
     configuration = etc / "hraft" / "main.conf"
     configuration.parent.mkdir(parents=True)
     configuration.write_text("HRAFT_OPTIONS=--quota-mib 400\n# A comment.\n")
-    steps = first_block("backups.md", "With systemd").replace(" /etc/", " etc/").replace(" -o hraft -g hraft", "")
+    steps = first_block("operate/backups.md", "With systemd").replace(" /etc/", " etc/").replace(" -o hraft -g hraft", "")
     shell(cluster, "systemctl() { :; }\n" + re.sub("(?<=[ =])/backups", str(backups), steps))
     assert f"[Service]\nReadWritePaths={backups}\n" == (etc / "systemd/system/hraft@main.service.d/backups.conf").read_text()
 
@@ -94,37 +94,39 @@ def test_the_steps_for_systemd_let_the_node_write_backups(cluster: ProcessCluste
 @pytest.mark.usefixtures("node")
 def test_du_lists_the_largest_prefixes(cluster: ProcessCluster) -> None:
     """Only a terminal gets the heading and the total."""
-    _, *rows, _ = shown_output("capacity.md").splitlines()
-    assert " ".join(rows).split() == shell(cluster, first_block("capacity.md", "Capacity")).split()
+    _, *rows, _ = shown_output("operate/running.md").splitlines()
+    assert " ".join(rows).split() == shell(cluster, first_block("operate/running.md", "Capacity")).split()
 
 
 def test_recover_prints_the_last_entry(cluster: ProcessCluster, node: Node) -> None:
     node.terminate()
-    output = shell(cluster, f"OLD={shlex.quote(str(node.directory))}\n" + first_block("recovery.md", "From a remaining node"))
-    check_output("recovery.md", output.replace(node.node_id, "n2.example:12000", 1))
+    output = shell(
+        cluster, f"OLD={shlex.quote(str(node.directory))}\n" + first_block("operate/backups.md", "From a remaining node")
+    )
+    check_output("operate/backups.md", output.replace(node.node_id, "n2.example:12000", 1))
 
 
 def test_verify_names_the_missing_file(cluster: ProcessCluster, node: Node) -> None:
     node.terminate()
     for path in (node.directory / "log").iterdir():
         path.unlink()
-    check_output("damaged-files.md", shell(cluster, first_block("damaged-files.md", "Damaged files"), code=1))
+    check_output("operate/backups.md", shell(cluster, first_block("operate/backups.md", "Damaged files"), code=1))
 
 
 def test_a_renewal_prints_the_replaced_files(cluster: ProcessCluster) -> None:
     shell(cluster, "hraft certs ca . && hraft certs node . n0.example --host n0.example")
-    output = shell(cluster, "host=n0.example\n" + line_of("secrets.md", "hraft certs renew"))
-    check_output("secrets.md", output.replace("\t", "  "))
+    output = shell(cluster, "host=n0.example\n" + line_of("operate/security.md", "hraft certs renew"))
+    check_output("operate/security.md", output.replace("\t", "  "))
 
 
 @needs_program("curl")
 def test_curl_reads_a_key_over_https(cluster: ProcessCluster) -> None:
-    shell(cluster, first_block("tls.md", "TLS"))
-    start, requests = text_of("tls.md").partition("    twist hraft ")[2].split("\n\n")[:2]
+    shell(cluster, first_block("operate/security.md", "TLS"))
+    start, requests = text_of("operate/security.md").partition("    twist hraft ")[2].split("\n\n")[:2]
     *options, _ = start.replace("\\\n", "").replace("certs/", f"{cluster.folder}/certs/").split()
     node = cluster.node(*PATIENT, *options).start()
     node.wait_for_log("hraft started successfully")
-    check_output("tls.md", shell(cluster, requests.replace("11000", str(node.http_port))))
+    check_output("operate/security.md", shell(cluster, requests.replace("11000", str(node.http_port))))
 
 
 def test_a_machine_joins_a_cluster_with_tls_and_users(cluster: ProcessCluster) -> None:
@@ -146,8 +148,8 @@ def test_a_machine_joins_a_cluster_with_tls_and_users(cluster: ProcessCluster) -
         machines[host].options = (*PATIENT, *options.split())
         machines[host].start()
 
-    first_install, first_secrets, first_start, _ = blocks_of("deploying.md", "systemd")
-    install, secrets, new_start, check = blocks_of("membership.md", "Adding a machine with TLS")
+    first_install, first_secrets, first_start, _ = blocks_of("operate/deploying.md", "systemd")
+    install, secrets, new_start, check = blocks_of("operate/members.md", "Adding a machine with TLS")
     assert (first_install, first_start) == (install, new_start)
     for host in machines:
         (cluster.folder / host).mkdir()
@@ -166,7 +168,7 @@ def test_a_machine_joins_a_cluster_with_tls_and_users(cluster: ProcessCluster) -
 @pytest.mark.usefixtures("deployed")
 def test_the_read_only_user_can_only_read_the_settings(cluster: ProcessCluster) -> None:
     shell(cluster, "hraft put web/settings/colour green; echo 'size = 1' > prod.toml")
-    assert "green" in shell(cluster, first_block("security.md", "A read-only user"))
+    assert "green" in shell(cluster, first_block("operate/security.md", "A read-only user"))
     cluster.environment["HRAFT_TOKEN_FILE"] = "viewer.token"
     revision = shell(cluster, "hraft history web/settings/colour").split()[0]
     shell(cluster, "hraft put web/settings/colour red", code=7)
@@ -176,9 +178,9 @@ def test_the_read_only_user_can_only_read_the_settings(cluster: ProcessCluster) 
 
 
 def test_a_ci_job_imports_with_its_token_and_checks_without_a_cluster(cluster: ProcessCluster, deployed: Node) -> None:
-    check, add_user, deploy = blocks_of("import.md", "Checking in CI")
+    check, add_user, deploy = blocks_of("use/import.md", "Checking in CI")
     shell(cluster, f"mkdir app; echo 'page_size = 50' > prod.toml\n{add_user}")
-    (cluster.folder / "app" / "settings.py").write_text(example("import.md", "class Settings"))
+    (cluster.folder / "app" / "settings.py").write_text(example("use/import.md", "class Settings"))
     cluster.environment["HRAFT_TOKEN_FILE"] = "ci.token"
     shell(cluster, deploy)
     assert "50" == shell(cluster, "hraft get web/settings/page_size").strip()
@@ -191,9 +193,9 @@ def test_a_ci_job_imports_with_its_token_and_checks_without_a_cluster(cluster: P
 
 @pytest.mark.usefixtures("deployed")
 def test_staging_cannot_use_the_keys_of_production(cluster: ProcessCluster) -> None:
-    shell(cluster, text_of("deploying.md").partition("```sh\n")[2].partition("```")[0])
+    shell(cluster, text_of("operate/deploying.md").partition("```sh\n")[2].partition("```")[0])
     assert 4 == len(set(re.findall(r"\S*web/\w+/", shell(cluster, "hraft history"))))
-    program = shlex.join([sys.executable, "-c", example("deploying.md", "APP_PREFIX")])
+    program = shlex.join([sys.executable, "-c", example("operate/deploying.md", "APP_PREFIX")])
     assert "" == shell(cluster, f"APP_PREFIX=web/ HRAFT_TOKEN_FILE=web.token {program}")
     assert "" == shell(cluster, f"APP_PREFIX=staging/web/ HRAFT_TOKEN_FILE=web-staging.token {program}")
     assert "Forbidden" in shell(cluster, f"APP_PREFIX=web/ HRAFT_TOKEN_FILE=web-staging.token {program}", code=1)
@@ -202,7 +204,7 @@ def test_staging_cannot_use_the_keys_of_production(cluster: ProcessCluster) -> N
 @pytest.mark.usefixtures("node")
 def test_the_keys_of_consul_are_copied(cluster: ProcessCluster) -> None:
     consul = """consul() { echo '[{"key": "web/name", "flags": 0, "value": "c2hvcA=="}]'; }\n"""
-    shell(cluster, consul + first_block("migrating.md", "From Consul"))
+    shell(cluster, consul + first_block("integrate/migrating.md", "From Consul"))
     assert "shop" == shell(cluster, "hraft get web/name").strip()
 
 
@@ -211,5 +213,5 @@ def test_the_keys_of_hraftd_are_copied(cluster: ProcessCluster, node: Node) -> N
     """A second cluster stands for hraftd, whose interface it has."""
     [old] = cluster.start(1, *PATIENT)
     old.ask("POST", "/key", {"user1": "batman", "user2": "robin"})
-    shell(cluster, first_block("migrating.md", "From hraftd").replace("old.example:11000", old.http_address))
+    shell(cluster, first_block("integrate/migrating.md", "From hraftd").replace("old.example:11000", old.http_address))
     assert ("batman", "robin") == (node.get("user1"), node.get("user2"))

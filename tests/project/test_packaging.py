@@ -233,8 +233,8 @@ def test_an_installation_of_the_client_alone(sdist: Path, tmp_path: Path, cluste
         assert 4 == printed.count("refused:"), printed
 
     blocking = re.sub(r"async |await |asyncio\.run", "", PROGRAM_OF_A_CLIENT).replace("AsyncioClient", "BlockingClient")
-    check(first_block("deploying.md", "Installing only the client").strip().splitlines(), blocking, 1)
-    check(first_block("deploying.md", "Extras").splitlines()[:1], PROGRAM_OF_A_CLIENT, 2)
+    check(first_block("operate/deploying.md", "Installing only the client").strip().splitlines(), blocking, 1)
+    check(first_block("operate/deploying.md", "Extras").splitlines()[:1], PROGRAM_OF_A_CLIENT, 2)
     # The plugin is active in each run of pytest.
     run(str(programs / "pip"), "install", "-c", "constraints.txt", "pytest", cwd=sdist)
     (tmp_path / "test_application.py").write_text("def test_nothing(): pass")

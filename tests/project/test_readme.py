@@ -104,7 +104,12 @@ def test_hraftd_with_curl(cluster: ProcessCluster) -> None:
 
 @needs_program("curl")
 def test_the_guide_for_curl_prints_what_its_comments_show(hraft_node):
-    page = (ROOT / "docs" / "curl.md").read_text("utf-8").partition("## A lock")[0].replace("localhost:11000", hraft_node.url)
+    page = (
+        (ROOT / "docs" / "use/command-line.md")
+        .read_text("utf-8")
+        .partition("## A lock")[0]
+        .replace("localhost:11000", hraft_node.url)
+    )
     commands = CURL_AND_OUTPUT.findall(page)
     assert commands
     for command, shown in commands:
@@ -133,7 +138,7 @@ def test_the_readme_undoes_a_wrong_setting_without_a_warning(hraft_node, capfd):
 
 
 def test_the_test_of_the_manual_passes_and_crashes_the_leader_in_the_middle(hraft_cluster):
-    source = example("simulation.md", "visits").replace(
+    source = example("use/testing.md", "visits").replace(
         "        cluster.crash(", "        assert not visits.done()\n        cluster.crash("
     )
     names = {}
@@ -144,14 +149,14 @@ def test_the_test_of_the_manual_passes_and_crashes_the_leader_in_the_middle(hraf
 
 @pytest.mark.not_in_production(reason="the page shows the revisions of a fresh store")
 def test_the_page_of_concepts_prints_what_its_comments_show(hraft_node):
-    program = "\n".join(examples("concepts.md"))
+    program = "\n".join(examples("start/concepts.md"))
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=PATIENCE_SECONDS)
     assert re.findall(r"^ *print\(.*  # (.*)$", program, re.MULTILINE) == done.stdout.splitlines(), done.stderr
     assert [] == usage_warnings(done.stderr)
 
 
 def test_each_block_of_the_page_of_concepts_can_be_pasted_into_a_prompt():
-    for block in examples("concepts.md"):
+    for block in examples("start/concepts.md"):
         pending = []
         for line in [*block.splitlines(), ""]:
             pending.append(line)

@@ -1,4 +1,4 @@
-"""docs/errors.md has each alarm, and its statuses and messages are those of the source."""
+"""docs/reference/errors.md has each alarm, and its statuses and messages are those of the source."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.integration
 
-ALARMS, _, PAGE = (ROOT / "docs" / "errors.md").read_text("utf-8").partition("## Error messages")
+ALARMS, _, PAGE = (ROOT / "docs" / "reference/errors.md").read_text("utf-8").partition("## Error messages")
 GAP = "…"
 
 
@@ -109,7 +109,7 @@ def test_no_row_is_of_the_past() -> None:
     texts = [sentence(node) for _, node in sources() if isinstance(node, ast.Constant | ast.JoinedStr)]
     everything = "\n".join(text.replace(GAP, "....") for text in texts)
     ours = [phrase for phrase in PHRASES if not re.fullmatch("[a-z_]+", phrase)]
-    ours += phrases((ROOT / "docs" / "tls.md").read_text("utf-8"))
+    ours += phrases((ROOT / "docs" / "operate/security.md").read_text("utf-8"))
     #: Messages of the operating system, Python's `ssl`, Twisted and the hraft command.
     others = {
         "cannot listen on ...: Address already in use",

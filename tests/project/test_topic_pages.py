@@ -12,12 +12,14 @@ from tests.support.requirements import needs_library, needs_posix
 
 pytestmark = pytest.mark.edge
 
-FLAGS = pytest.param("flags.md", marks=needs_library("openfeature", "openfeature"))
+FLAGS = pytest.param("use/flags.md", marks=needs_library("openfeature", "openfeature"))
 SHELL_FUNCTIONS = [f'python() {{ "{sys.executable}" "$@"; }}', 'hraft() { python -m hraft "$@"; }']
 
 
 @needs_posix
-@pytest.mark.parametrize("page", ["locks.md", "jobs.md", "elections.md", "settings.md", FLAGS, "rate-limits.md"])
+@pytest.mark.parametrize(
+    "page", ["use/locks.md", "use/jobs.md", "use/locks.md", "use/settings.md", FLAGS, "integrate/libraries.md"]
+)
 def test_the_first_example_prints_what_the_page_shows(hraft_node, tmp_path, page):
     text = (DOCS / page).read_text("utf-8")
     [file_name] = re.findall(r"save this as `(.*?)`", text)

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/application-servers.md in their hosts. test_uwsgi.py has that for uWSGI."""
+"""Runs the examples of docs/integrate/application-servers.md in their hosts. test_uwsgi.py has that for uWSGI."""
 
 import json
 import os
@@ -17,7 +17,7 @@ from tests.support.preloaded import PATIENCE_SECONDS, start_node
 from tests.support.processes import wait_until
 from tests.support.requirements import needs, needs_library
 
-PAGE = "application-servers.md"
+PAGE = "integrate/application-servers.md"
 SANIC = """
 if __name__ == "__main__":
     import socket, sys

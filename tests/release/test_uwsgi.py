@@ -116,7 +116,7 @@ def test_each_worker_follows_the_changes(cluster, master, lazy, threads):
 
 def test_the_example_of_the_manual(cluster):
     environment = start_node(cluster, has_tls=True)
-    (cluster.folder / "app.py").write_text(example("application-servers.md", "Flask("))
+    (cluster.folder / "app.py").write_text(example("integrate/application-servers.md", "Flask("))
     with serving(
         cluster, environment, "--master", "--die-on-term", "--processes=4", "--enable-threads", "--module=app:app"
     ) as request:

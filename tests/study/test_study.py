@@ -48,7 +48,7 @@ def screens(monkeypatch, capsys, lines, without=None, is_typed=False):
     return [click.unstyle(page).splitlines() for page in capsys.readouterr().out.split("\f")]
 
 
-PAGE = (ROOT / "docs" / "raft.md").read_text("utf-8")
+PAGE = (ROOT / "docs" / "learn/raft.md").read_text("utf-8")
 RULES_PAGE = (ROOT / "docs" / "internals" / "raft-rules.md").read_text("utf-8")
 
 

@@ -1,4 +1,4 @@
-"""The proxies of docs/proxies.md before real nodes with TLS. Only addresses and the paths of files are replaced."""
+"""The proxies of docs/operate/deploying.md before real nodes with TLS. Only addresses and the paths of files are replaced."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def documented_proxy(cluster: ProcessCluster, kind: str, nodes_count: int = 1) -
     cluster.certificates_of = lambda _: [f"--cert={made.certificate}", f"--key={made.key}", f"--cacert={ca}"]
     nodes = cluster.start(nodes_count, "--inmem")
     files = {"ca.pem": ca, "proxy.pem": made.certificate, "proxy-key.pem": made.key}
-    text, count = re.subn(r":?\b443\b", "{address}", first_block("proxies.md", kind))
+    text, count = re.subn(r":?\b443\b", "{address}", first_block("operate/deploying.md", kind))
     assert count == 1
     text = re.sub(r"n(\d)\.example:11000", lambda found: f"127.0.0.1:{nodes[int(found[1]) % nodes_count].http_port}", text)
     text = re.sub(rf"/etc/{kind}/([\w.-]+)", lambda found: files[found[1]], text)

@@ -74,11 +74,11 @@ def hraft_script(page, words, job, options=""):
 
 
 def lock_script(job=JOB, options=""):
-    return hraft_script("locks.md", "--max-time 1h -- ", job, options)
+    return hraft_script("use/locks.md", "--max-time 1h -- ", job, options)
 
 
 def once_script(job=JOB, options=""):
-    return hraft_script("jobs.md", "-- ./send-bills", job, f'--period "$1" {options}')
+    return hraft_script("use/jobs.md", "-- ./send-bills", job, f'--period "$1" {options}')
 
 
 def celery_recipe(script, limit_name):
@@ -96,22 +96,22 @@ def celery_recipe(script, limit_name):
     return Recipe(program(source), (TIME_LIMIT,), libraries=("celery",))
 
 
-LOCK_BLOCK = example("locks.md", 'print("held:"')
-LOCK_DECORATOR = example("locks.md", "def close_ledger")
-ASYNC_LOCK_BLOCK = example("locks.md", "def work(client)")
-NOTEBOOK = example("application-servers.md", 'print("training")')
-BLOCKING_WORK = example("locks.md", "def run_locked")
-ONCE_BLOCK = example("jobs.md", 'print("sending the bills")')
-ONCE_DECORATOR = example("jobs.md", "def send_report")
-BILL = example("jobs.md", "def bill")
-RUN_DAILY = example("jobs.md", "def run_daily")
-RUN_UNLESS_BUSY = example("jobs.md", "def run_unless_busy")
-CAMPAIGN = example("elections.md", "print(leader.value)")
-LEAD = example("elections.md", "def lead")
-SCHEDULER = example("libraries.md", "AsyncIOScheduler")
-EXCLUSIVE = example("application-servers.md", "class Exclusive(")
-TRIO = example("application-servers.md", "import trio")
-CHARGE_RENT = example("locks.md", "def charge_rent")
+LOCK_BLOCK = example("use/locks.md", 'print("held:"')
+LOCK_DECORATOR = example("use/locks.md", "def close_ledger")
+ASYNC_LOCK_BLOCK = example("use/locks.md", "def work(client)")
+NOTEBOOK = example("integrate/application-servers.md", 'print("training")')
+BLOCKING_WORK = example("use/locks.md", "def run_locked")
+ONCE_BLOCK = example("use/jobs.md", 'print("sending the bills")')
+ONCE_DECORATOR = example("use/jobs.md", "def send_report")
+BILL = example("use/jobs.md", "def bill")
+RUN_DAILY = example("use/jobs.md", "def run_daily")
+RUN_UNLESS_BUSY = example("use/jobs.md", "def run_unless_busy")
+CAMPAIGN = example("use/locks.md", "print(leader.value)")
+LEAD = example("use/locks.md", "def lead")
+SCHEDULER = example("integrate/libraries.md", "AsyncIOScheduler")
+EXCLUSIVE = example("integrate/application-servers.md", "class Exclusive(")
+TRIO = example("integrate/application-servers.md", "import trio")
+CHARGE_RENT = example("use/locks.md", "def charge_rent")
 #: The examples that the programs below are made of.
 EXAMPLES = (
     *(LOCK_BLOCK, LOCK_DECORATOR, ASYNC_LOCK_BLOCK, NOTEBOOK, BLOCKING_WORK),
@@ -120,7 +120,7 @@ EXAMPLES = (
 )
 
 BLOCKING_LEAD = re.sub("async |await ", "", LEAD).replace("from asyncio", "from time")
-[SIGTERM_HANDLER] = re.findall(r"`(signal\.signal.*?)`", (DOCS / "elections.md").read_text("utf-8"))
+[SIGTERM_HANDLER] = re.findall(r"`(signal\.signal.*?)`", (DOCS / "use/locks.md").read_text("utf-8"))
 BUSY_SCHEDULER = replaced(SCHEDULER, 'minute="*/5"', 'second="*"')
 SCHEDULER_LIBRARIES = ("apscheduler", "fastapi", "uvicorn")
 TWISTED_IMPORTS = """
@@ -175,7 +175,7 @@ CRAWL = """
 
 
 def curl_script():
-    script = commands("curl.md", "/v3/lock/lock")
+    script = commands("use/command-line.md", "/v3/lock/lock")
     script = replaced(script, "http://localhost:11000", "$HRAFT_ENDPOINTS")
     script = replaced(script, '"ttl":30', f'"ttl":{TTL_SECONDS}')
     script = replaced(script, "sleep 10", "sleep 1")
@@ -389,7 +389,9 @@ RECIPES = {
         libraries=("scrapy",),
     ),
     "Scrapy command": Recipe(
-        shell_program(hraft_script("application-servers.md", "-- scrapy crawl books", f"{PYTHON} -m scrapy crawl books")),
+        shell_program(
+            hraft_script("integrate/application-servers.md", "-- scrapy crawl books", f"{PYTHON} -m scrapy crawl books")
+        ),
         PROCESS_TRIGGERS,
         libraries=("scrapy",),
     ),

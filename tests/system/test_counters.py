@@ -12,7 +12,7 @@ from tests.support.processes import PATIENT
 
 pytestmark = pytest.mark.long
 
-RECIPES = (ROOT / "docs" / "rate-limits.md").read_text("utf-8")
+RECIPES = (ROOT / "docs" / "integrate/libraries.md").read_text("utf-8")
 
 
 @in_thread

@@ -1,4 +1,4 @@
-"""The application of docs/embedding.md with its own state machine on three real nodes, one of which is killed."""
+"""The application of docs/use/embedding.md with its own state machine on three real nodes, one of which is killed."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
 
 pytestmark = pytest.mark.long
 
-APPLICATION = example("embedding.md", "class Tally")
+APPLICATION = example("use/embedding.md", "class Tally")
 
 
 class TallyNode(Node):

@@ -1,4 +1,4 @@
-"""The FastAPI applications of docs/embedding.md, and the procedures of that page, with real processes."""
+"""The FastAPI applications of docs/use/embedding.md, and the procedures of that page, with real processes."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from tests.support.requirements import needs_library, needs_posix
 
 pytestmark = [pytest.mark.long, needs_posix, needs_library("fastapi"), needs_library("uvicorn")]
 
-TALLY = example("embedding.md", "class Tally")
+TALLY = example("use/embedding.md", "class Tally")
 MORE_ROUTES = """
 @app.post("/leads")
 async def leads():
     return await in_reactor(is_leader, app.state.hraft)
 """
 MODULES = {
-    "embedded": example("embedding.md", "def running_node"),
-    "visits": example("embedding.md", "def write_reports"),
+    "embedded": example("use/embedding.md", "def running_node"),
+    "visits": example("use/embedding.md", "def write_reports"),
     "tally": TALLY,
-    "votes": example("embedding.md", "running_node(Tally())") + example("embedding.md", "def is_leader") + MORE_ROUTES,
+    "votes": example("use/embedding.md", "running_node(Tally())") + example("use/embedding.md", "def is_leader") + MORE_ROUTES,
 }
 
 

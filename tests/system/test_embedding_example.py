@@ -1,4 +1,4 @@
-"""Run the application of docs/embedding.md and its examples exactly as printed."""
+"""Run the application of docs/use/embedding.md and its examples exactly as printed."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.integration
 
-PAGE = ROOT / "docs" / "embedding.md"
-APPLICATION = example("embedding.md", "class Tally")
-COUNTER = example("embedding.md", "class Counter")
-IN_A_THREAD = example("embedding.md", "web-node")
-TEST_WITH_A_NODE = example("simulation.md", "hraft_node.kill")
+PAGE = ROOT / "docs" / "use/embedding.md"
+APPLICATION = example("use/embedding.md", "class Tally")
+COUNTER = example("use/embedding.md", "class Counter")
+IN_A_THREAD = example("use/embedding.md", "web-node")
+TEST_WITH_A_NODE = example("use/testing.md", "hraft_node.kill")
 
 
 def test_the_example(hraft_cluster: Callable[..., Cluster]) -> None:
     """The code works for readers who copy it."""
     namespace: dict[str, Any] = {"__name__": "tally"}
     exec(compile(APPLICATION, str(PAGE), "exec"), namespace)
-    exec(example("embedding.md", "hraft_cluster").replace("from tally import Tally", ""), namespace)
+    exec(example("use/embedding.md", "hraft_cluster").replace("from tally import Tally", ""), namespace)
     namespace["test_votes_survive_a_crash"](hraft_cluster)
 
 

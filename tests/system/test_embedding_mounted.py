@@ -1,4 +1,4 @@
-"""The application of docs/embedding.md that has the API below /store, with each kind of client."""
+"""The application of docs/use/embedding.md that has the API below /store, with each kind of client."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessClus
 
 pytestmark = pytest.mark.integration
 
-APPLICATION = example("embedding.md", "putChild")
+APPLICATION = example("use/embedding.md", "putChild")
 
 
 class ShopNode(Node):

@@ -1,4 +1,4 @@
-"""Snapshots of an application's state machine, and the asyncio recipe of docs/embedding.md, in real processes."""
+"""Snapshots of an application's state machine, and the asyncio recipe of docs/use/embedding.md, in real processes."""
 
 import subprocess
 import sys
@@ -38,7 +38,7 @@ os.environ["APP_NODE"] = "--haddr localhost:0 --raddr localhost:0 --id only --sn
 def run(cluster):
     def output_of(body):
         main = f"async def main():{indent(dedent(body), '    ')}\nasyncio.run(main())"
-        command = [sys.executable, "-c", example("embedding.md", "def running_node") + PRELUDE + main]
+        command = [sys.executable, "-c", example("use/embedding.md", "def running_node") + PRELUDE + main]
         done = subprocess.run(command, cwd=cluster.folder, env=cluster.environment, capture_output=True, text=True, timeout=60)
         assert "Traceback" not in done.stderr, done.stderr
         return done.stdout.strip()

@@ -1,4 +1,4 @@
-"""A release renames a setting, with the commands of docs/import.md, while both versions of the program run."""
+"""A release renames a setting, with the commands of docs/use/import.md, while both versions of the program run."""
 
 import re
 import subprocess
@@ -51,7 +51,7 @@ def settings_of(program):
 
 
 def test_both_versions_keep_the_value_of_a_renamed_setting(hraft_node, tmp_path):
-    importing, pruning = map(str.strip, blocks_of("import.md", "Renaming or removing a setting"))
+    importing, pruning = map(str.strip, blocks_of("use/import.md", "Renaming or removing a setting"))
     old = write_release(tmp_path / "old", "price")
     new = write_release(tmp_path / "new", "price_cents")
     run(old, importing)

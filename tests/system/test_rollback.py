@@ -1,4 +1,4 @@
-"""All disks of a cluster go back in time, as in "Rolling back disks or machines" of docs/recovery.md."""
+"""All disks of a cluster go back in time, as in "Rolling back disks or machines" of docs/operate/backups.md."""
 
 from __future__ import annotations
 

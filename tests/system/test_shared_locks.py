@@ -34,7 +34,7 @@ def other_client(node, kind):
     (folder / "work").write_text("#!/bin/sh\ntouch began; until test -e end; do sleep 0.05; done\n")
     (folder / "work").chmod(0o755)
     if kind == "curl":
-        words = ["sh", "-c", first_block("curl.md", "A lock").replace("localhost:11000", node.http_address)]
+        words = ["sh", "-c", first_block("use/command-line.md", "A lock").replace("localhost:11000", node.http_address)]
     elif kind == "etcdctl":
         words = command(node.http_address, "lock", "nightly", "./work")
     else:

@@ -1,4 +1,4 @@
-"""Programs that follow docs/zones.md, with TLS and a limited user, work while any one node or site is down or unresponsive."""
+"""Programs that follow docs/operate/members.md, with TLS and users, work while any one node or site is down or unresponsive."""
 
 import re
 import signal
@@ -90,7 +90,7 @@ def start_with_users(sites, folder):
     (folder / "token").write_text(ADMIN_TOKEN)
     for name in ("users", "token"):
         (folder / name).chmod(0o600)
-    example = re.sub(r"hraft serve|--advertise HOST|--join \S+|SECURITY|DIR", "", first_block("zones.md", "An example"))
+    example = re.sub(r"hraft serve|--advertise HOST|--join \S+|SECURITY|DIR", "", first_block("operate/members.md", "An example"))
     preferred, remote = (line.split() for line in example.strip().splitlines())
     access = (f"--auth=file:{folder}/users", f"--join-auth={folder}/token")
     for name in ("a1", "a2", "b1", "b2", "c1"):

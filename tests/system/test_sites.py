@@ -146,7 +146,7 @@ def cut_off_and_reconnect(sites, isolated, programs):
 
 @in_thread
 def test_the_documented_cluster_survives_the_loss_of_each_site_and_a_rolling_restart(sites):
-    example = re.sub(r"hraft serve|--advertise HOST|--join \S+|SECURITY|DIR", "", first_block("zones.md", "An example"))
+    example = re.sub(r"hraft serve|--advertise HOST|--join \S+|SECURITY|DIR", "", first_block("operate/members.md", "An example"))
     preferred, remote = (line.split() for line in example.strip().splitlines())
     nodes = [sites.add(name, "a", *preferred) for name in ("a1", "a2")]
     nodes += [sites.add(name, name[0], *remote) for name in ("b1", "b2", "c1")]

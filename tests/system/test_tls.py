@@ -1,4 +1,4 @@
-"""Real nodes with TLS between nodes and for clients, with certificates as in docs/tls.md."""
+"""Real nodes with TLS between nodes and for clients, with certificates as in docs/operate/security.md#tls."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessClus
 
 pytestmark = pytest.mark.integration
 
-PAGE = ROOT / "docs" / "tls.md"
+PAGE = ROOT / "docs" / "operate/security.md"
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Real nodes with users: the examples of docs/security.md, joining, reloads, and a search for leaked secrets."""
+"""Real nodes with users: the examples of docs/operate/security.md, joining, reloads, and a search for leaked secrets."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.ports import free_ports
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
 from tests.support.requirements import needs_program
 
-PAGE = ROOT / "docs" / "security.md"
+PAGE = ROOT / "docs" / "operate/security.md"
 PASSWORD = "correct horse"
 
 pytestmark = [pytest.mark.long, needs_program("curl")]

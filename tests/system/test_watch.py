@@ -121,7 +121,7 @@ def test_a_stop_ends_watches(cluster: ProcessCluster) -> None:
 
 @needs_program("curl")
 def test_with_curl(cluster: ProcessCluster) -> None:
-    """The examples of docs/http-api.md."""
+    """The examples of docs/reference/http-api.md."""
     node = cluster.node().start().wait_until_started()
     assert node.set("user1", "batman").status == 200
     for headers, expected in (

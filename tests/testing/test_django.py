@@ -87,10 +87,10 @@ def run(project, *words):
 
 
 def test_the_recipe_for_pytest_leaves_the_real_node_unchanged(project, real):
-    page = (DOCS / "simulation.md").read_text("utf-8")
+    page = (DOCS / "use/testing.md").read_text("utf-8")
     [options] = [each for each in re.findall(r"```toml\n(.*?)```", page, re.DOTALL) if "DJANGO_SETTINGS_MODULE" in each]
     (project / "pyproject.toml").write_text(options)
-    (project / "conftest.py").write_text(example("simulation.md", "autouse=True"))
+    (project / "conftest.py").write_text(example("use/testing.md", "autouse=True"))
     (project / "mysite" / "tests.py").write_text(TESTS + EMPTY_STORE_TESTS)
     before = list(real.items(""))
     assert "4 passed" in run(project, "pytest", "-p", "no:schemathesis", "-p", "no:twisted")

@@ -1,4 +1,4 @@
-"""`hraft.testing`, and the example of docs/simulation.md."""
+"""`hraft.testing`, and the example of docs/use/testing.md."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.long
 
-PAGE = ROOT / "docs" / "simulation.md"
+PAGE = ROOT / "docs" / "use/testing.md"
 [_, _, _, PROGRAM, CURE, EXAMPLE] = examples(PAGE.name)
 EXAMPLE_TESTS = re.findall(r"^def (test_\w+)", EXAMPLE, re.MULTILINE)
 
@@ -25,7 +25,7 @@ EXAMPLE_TESTS = re.findall(r"^def (test_\w+)", EXAMPLE, re.MULTILINE)
 def test_documented_example(name: str, hraft_cluster: Callable[..., Cluster]) -> None:
     """The examples run unchanged."""
     namespace: dict[str, Any] = {}
-    exec(EXAMPLE.replace("from tally import Tally", example("embedding.md", "class Tally")), namespace)
+    exec(EXAMPLE.replace("from tally import Tally", example("use/embedding.md", "class Tally")), namespace)
     namespace[name](hraft_cluster)
 
 

@@ -51,6 +51,6 @@ def test_the_search_of_the_manual_finds_only_changes_and_reads_rotated_logs(clus
     node.kill()
     (tmp_path / "node0.access.log.2.gz").write_bytes(gzip.compress(f"{older}put=web/a\n".encode()))
     path.write_text(newer)
-    search = first_block("operating.md", "Searching the access log")
+    search = first_block("operate/running.md", "Searching the access log")
     found = subprocess.check_output(search, shell=True, cwd=tmp_path, text=True)
     assert ["2", "3", "4"] == sorted(re.findall(r"revision=(\d+)", found))

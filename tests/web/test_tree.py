@@ -11,7 +11,7 @@ from tests.support.web_doubles import SiteHarness, WireTestCase
 
 
 class Tally:
-    """As in docs/embedding.md; a command that is not its own raises, which ends the node."""
+    """As in docs/use/embedding.md; a command that is not its own raises, which ends the node."""
 
     def apply(self, index: int, command: bytes) -> Any:
         raise AssertionError(f"this is no command of mine: {command!r}")

@@ -85,7 +85,8 @@ def kubernetes(
 ) -> None:
     """Print a manifest for `kubectl apply`.
 
-    Without --restore, the manifest needs two Kubernetes Secrets, one for TLS and one for the users: see docs/kubernetes.md.
+    Without --restore, the manifest needs two Kubernetes Secrets, one for TLS and one for the users: see
+    docs/operate/kubernetes.md.
     """
     template = (resources.files("hraft") / "deploy" / (RESTORE_MANIFEST if restore else MANIFEST)).read_text("utf-8")
     # Use `safe_substitute`, because `substitute` would reject the $(VARIABLE) references that are meant for Kubernetes.

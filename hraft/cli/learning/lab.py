@@ -106,8 +106,8 @@ def check(file: str, runs_count: int, seed: int, html: str | None, server: str |
 
     A fifth stage checks snapshots, if FILE imports InstallSnapshot from hraft.lab, and implements on_install_snapshot.
 
-    With --server, the command runs three processes of SERVER with your Raft, and checks the exercises of docs/lab.md in four
-    scenarios. The exit code is 0 only if the server passes all of them.
+    With --server, the command runs three processes of SERVER with your Raft, and checks the exercises of docs/learn/lab.md in
+    four scenarios. The exit code is 0 only if the server passes all of them.
     """
     if server is not None and (runs_count, seed, html) != (DEFAULT_RUNS_COUNT, 0, None):
         raise click.UsageError("--runs, --seed and --html belong to the check of your Raft; omit them, or omit --server")
@@ -144,7 +144,7 @@ def check(file: str, runs_count: int, seed: int, html: str | None, server: str |
 
 
 def _name_next_steps(file: StudentFile, path: str) -> None:
-    say("\nNext steps, which docs/lab.md explains:")
+    say("\nNext steps, which docs/learn/lab.md explains:")
     if stages_for(file) != STAGES:
         task = "write" if file.uses_snapshots else "import InstallSnapshot from hraft.lab, and write"
         say(f"- Snapshots were not checked. For this optional fifth stage, {task} on_install_snapshot.")

@@ -79,7 +79,7 @@ def _check_first_node(directory: Path) -> None:
         raise HraftError(
             f"{printable(str(first))} is missing, but the other nodes have data, and expect node0 to be a member. "
             "Put that directory back; or, for a new cluster, delete the other nodes' directories; or start the other nodes by "
-            "hand, and replace node0: docs/split-brain.md#a-first-node-without-its-data"
+            "hand, and replace node0: docs/operate/split-brain.md#a-first-node-without-its-data"
         )
 
 

@@ -121,7 +121,9 @@ def renew(directory: str, name: str, days: int = DAYS) -> CreatedFiles:
     found = read_certificates(str(where), str(where))
     old = next((each for each in found if not is_authority(each)), None)
     if old is None or name == AUTHORITY:
-        raise CertificateUnusable(f"{where} is an authority, which cannot be renewed; replace it: docs/secrets.md#the-ca")
+        raise CertificateUnusable(
+            f"{where} is an authority, which cannot be renewed; replace it: docs/operate/security.md#the-ca"
+        )
     try:
         kept = [
             each.value for each in old.extensions if isinstance(each.value, x509.ExtendedKeyUsage | x509.SubjectAlternativeName)
@@ -208,7 +210,7 @@ def _issue(
             end = "server" if usage == SERVER else "client"
             raise CertificateUnusable(
                 f"no file was changed, because {where} would sign a certificate that is invalid for a {end}: {objection}; "
-                "use other names or another authority (docs/tls.md#your-own-ca)"
+                "use other names or another authority (docs/operate/security.md#your-own-ca)"
             )
     return chain, key
 
@@ -406,7 +408,7 @@ def renew_certificate(session: Session, directory: str, name: str, days: int) ->
     if made.expires_at < wanted_at:
         print_error(
             "hraft: warning: the certificate expires early, because its authority expires; "
-            "replace the authority: docs/secrets.md#the-ca"
+            "replace the authority: docs/operate/security.md#the-ca"
         )
 
 

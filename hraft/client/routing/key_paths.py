@@ -105,7 +105,9 @@ def _padded(key: bytes) -> bytes:
 
 def _explanation(url: str, key: bytes, obstacle: str) -> str:
     problem = f"a proxy at {url} changes or refuses the path of the key {key[:80].decode('utf-8', 'backslashreplace')!r}"
-    return f"{problem}, and {obstacle}; let it pass paths unchanged, as in docs/proxies.md, or use a transaction"
+    return (
+        f"{problem}, and {obstacle}; let it pass paths unchanged, as in docs/operate/deploying.md#proxies, or use a transaction"
+    )
 
 
 def _refusal(url: str, key: bytes, obstacle: str) -> Response:

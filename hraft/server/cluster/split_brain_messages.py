@@ -10,7 +10,7 @@ from hraft.node.health import RESTART_WARNING
 from hraft.server.cluster.split_brain_rule import Action, action_after_restart, is_in_use, is_related
 from hraft.storage.directory import PAUSED_NAME, ways_out_of_lost_data
 
-MANUAL: Final = "docs/split-brain.md"
+MANUAL: Final = "docs/operate/split-brain.md"
 
 
 def pause_reason(address: str) -> str:

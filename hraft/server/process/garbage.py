@@ -116,7 +116,8 @@ class CollectionSchedule:
         if clients_count > FEW_CLIENTS_COUNT:
             _log.warn(
                 "paused for {pause_ms} ms to collect garbage, because the memory has grown "
-                "(clients={clients_count}, blocks_before={before}, blocks_after={after}): docs/performance.md#garbage-collection",
+                "(clients={clients_count}, blocks_before={before}, blocks_after={after}): "
+                "docs/reference/performance.md#garbage-collection",
                 pause_ms=round(1000 * (self._clock.seconds() - began_at)),
                 clients_count=clients_count,
                 before=blocks_count,

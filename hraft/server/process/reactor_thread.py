@@ -41,7 +41,7 @@ class ReactorThread:
             logging.getLogger("hraft").warning(
                 "submit or read was called outside the reactor thread, where the state machine can change while you use it; "
                 "call them with blockingCallFromThread, or from asyncio with `in_reactor`: "
-                "docs/embedding.md#calls-from-asyncio-and-threads"
+                "docs/use/embedding.md#calls-from-asyncio-and-threads"
             )
 
 

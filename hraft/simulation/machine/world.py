@@ -30,7 +30,7 @@ FORM_SECONDS = 60.0
 _LEAF_KEYS_COUNT = 4
 _JOIN_RETRY_SECONDS = 0.5
 #: The distances of the sites from the main site, as shares of the election timeout. The longest round trip is a tenth of that
-#: timeout, as docs/zones.md advises.
+#: timeout, as docs/operate/members.md#zones-and-regions advises.
 _DISTANCE_SHARES = (0.0, 0.01, 0.05)
 
 

@@ -24,7 +24,7 @@ from tests.support.processes import PATIENCE_SECONDS, wait_until
 
 pytestmark = pytest.mark.long
 
-RECIPES = (ROOT / "docs" / "jobs.md").read_text("utf-8")
+RECIPES = (ROOT / "docs" / "use/jobs.md").read_text("utf-8")
 
 
 def in_thread(function, *arguments):

@@ -72,7 +72,7 @@ def test_keeping_the_original_cluster_needs_a_recovery_after_the_restored_nodes_
     assert steps.index("Stop all nodes of B (n0, n3)") < steps.index("`hraft recover DIR` on each")
     assert "On one with the highest term" in steps, "the present leader may lack writes once all nodes have stopped"
     assert "fencing tokens" in steps
-    assert "docs/split-brain.md" in out
+    assert "docs/operate/split-brain.md" in out
 
 
 def test_a_node_that_is_recovered_again_gets_the_addresses_of_both_clusters():
@@ -366,4 +366,6 @@ def test_names_in_the_comparison_are_escaped():
 def test_a_lost_majority_names_the_recovery():
     machines = Machines()
     machines.add(ORIGINAL, "n1", members="n1 n2 n3", has_leader=False)
-    assert "only if a majority is lost forever, use `hraft recover`: docs/recovery.md#quorum-lost" in doctor(machines, "n1")
+    assert "only if a majority is lost forever, use `hraft recover`: docs/operate/backups.md#quorum-lost" in doctor(
+        machines, "n1"
+    )

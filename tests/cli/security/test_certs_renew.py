@@ -99,7 +99,7 @@ def test_an_authority_that_shortens_the_certificate_is_reported(tmp_path):
 
 @pytest.mark.parametrize(
     ("name", "reason"),
-    [("n2", "n2.pem: No such file"), ("ca", "secrets.md#the-ca"), ("old-ca", "is an authority"), ("n1.pem", "without .pem")],
+    [("n2", "n2.pem: No such file"), ("ca", "security.md#the-ca"), ("old-ca", "is an authority"), ("n1.pem", "without .pem")],
 )
 def test_a_refusal_changes_no_file(folder, name, reason):
     (folder / "old-ca.pem").write_bytes((folder / "ca.pem").read_bytes())

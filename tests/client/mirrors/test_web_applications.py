@@ -1,4 +1,4 @@
-"""The web applications of docs/settings.md, each with two real workers, through the troubles of a cluster."""
+"""The web applications of docs/use/settings.md, each with two real workers, through the troubles of a cluster."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from tests.support.requirements import needs_library
 
 pytestmark = [pytest.mark.long, *(needs_library(name) for name in ("fastapi", "uvicorn", "django", "flask", "gunicorn"))]
 
-FASTAPI = example("settings.md", "FastAPI(")
-DJANGO = example("settings.md", "JsonResponse")
-FLASK = example("settings.md", "Flask")
+FASTAPI = example("use/settings.md", "FastAPI(")
+DJANGO = example("use/settings.md", "JsonResponse")
+FLASK = example("use/settings.md", "Flask")
 #: Each recipe gets a view of the other kind, and headers that tell the workers apart and have the age of their settings.
 FASTAPI += """
 import os

@@ -1,4 +1,4 @@
-"""The recipe of docs/locks.md for blocking work. tests/system/test_exclusive_work.py runs it in two processes."""
+"""The recipe of docs/use/locks.md for blocking work. tests/system/test_exclusive_work.py runs it in two processes."""
 
 import asyncio
 import threading
@@ -20,7 +20,7 @@ NAME = "web/locks/work"
 def recipe(hraft_node, may_block):
     """The names that the recipe defines."""
     names = {}
-    exec(example("locks.md", "def run_locked").replace("timeout_seconds=10", f"timeout_seconds={PATIENCE_SECONDS}"), names)
+    exec(example("use/locks.md", "def run_locked").replace("timeout_seconds=10", f"timeout_seconds={PATIENCE_SECONDS}"), names)
     with names["blocking"], names["threads"]:
         yield SimpleNamespace(**names)
 
@@ -83,7 +83,7 @@ def test_a_waiting_call_leaves_the_shared_threads_of_asyncio_free(recipe):
 def test_a_leader_continues_if_its_step_does_not_get_its_lock(hraft_node, may_block):
     """A former leader's thread can hold the step's lock for longer than `run_locked` waits."""
     names = {}
-    exec(example("elections.md", "def lead"), names)
+    exec(example("use/locks.md", "def lead"), names)
     errors = [LockTimeout(NAME), EOFError("the second step ends the test")]
 
     async def step(election):

@@ -100,7 +100,7 @@ def test_ctrl_c_releases_the_lock_and_completes_no_period(cluster, address):
 @needs_posix
 def test_the_examples_and_the_command_share_their_periods(cluster, address):
     """The intervals are made so long that no period ends during the test."""
-    examples = [example("locks.md", "def close_ledger("), example("jobs.md", "def send_report(")]
+    examples = [example("use/locks.md", "def close_ledger("), example("use/jobs.md", "def send_report(")]
     back_up = examples[1].replace("send_report", "back_up").replace('"web/jobs/report"', '"web/jobs/backup"')
     source = "\n".join([*examples, back_up, "close_ledger(1), send_report(), back_up()"])
     source = source.replace('"1h"', '"9999w"')
@@ -164,6 +164,6 @@ print(Bill.objects.count())
 def test_a_period_is_not_done_if_djangos_commit_fails(cluster, address, tmp_path):
     (tmp_path / "shop").mkdir()
     (tmp_path / "shop/models.py").write_text(MODELS)
-    (tmp_path / "shop/tasks.py").write_text(example("locks.md", "def charge_rent(").replace('"1h"', '"9999w"'))
+    (tmp_path / "shop/tasks.py").write_text(example("use/locks.md", "def charge_rent(").replace('"1h"', '"9999w"'))
     (tmp_path / "main.py").write_text(DJANGO)
     assert "None\n1\n" == output_of(cluster, address, tmp_path / "main.py")

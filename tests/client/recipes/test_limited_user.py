@@ -1,4 +1,4 @@
-"""The recipes work for the limited user of docs/deploying.md, and the endless recipes outlast a rejected token."""
+"""The recipes work for the limited user of docs/operate/deploying.md, and the endless recipes outlast a rejected token."""
 
 import re
 import subprocess
@@ -76,7 +76,7 @@ def deployed(cluster):
     shell(cluster, "hraft users add ./users admin --role admin --no-password; hraft users token ./users admin > admin.token")
     node = cluster.node(f"--auth=file:{cluster.folder}/users").start().wait_until_started()
     cluster.environment.update(HRAFT_ENDPOINTS=node.http_address, HRAFT_TOKEN_FILE="admin.token")
-    steps = [line for line in first_block("deploying.md", "After the start").splitlines() if "hraft users" in line]
+    steps = [line for line in first_block("operate/deploying.md", "After the start").splitlines() if "hraft users" in line]
     shell(cluster, "\n".join(steps))
     cluster.environment["HRAFT_TOKEN_FILE"] = "web.token"
     return cluster
@@ -113,13 +113,13 @@ def test_an_endless_recipe_logs_a_refusal_and_continues(deployed, text):
 def test_celery_beat_sends_tasks_with_the_prefix_of_its_page(deployed):
     source = "from celery import Celery\napp = Celery('shop', broker='memory://')\n"
     source += "app.conf.beat_schedule = {'pulse': {'task': 'pulse', 'schedule': 0.1}}\n"
-    (deployed.folder / "app.py").write_text(source + example("libraries.md", "hraft_beat_prefix"))
-    with Program(deployed, "beat", *first_block("libraries.md", "Celery beat").split(), "--loglevel", "INFO") as beat:
+    (deployed.folder / "app.py").write_text(source + example("integrate/libraries.md", "hraft_beat_prefix"))
+    with Program(deployed, "beat", *first_block("integrate/libraries.md", "Celery beat").split(), "--loglevel", "INFO") as beat:
         wait_until(lambda: "due task pulse" in beat.log(), "a task is sent")
 
 
 def test_a_blocking_leader_resigns_on_sigterm(deployed):
-    [handler] = re.findall(r"`(signal\.signal.*?)`", (DOCS / "elections.md").read_text("utf-8"))
+    [handler] = re.findall(r"`(signal\.signal.*?)`", (DOCS / "use/locks.md").read_text("utf-8"))
     source = re.sub("async |await ", "", recipe("def lead")).replace("from asyncio", "from time")
     source += f"import hraft, signal, sys\n{handler}\n"
     source += "lead(hraft.BlockingClient(), 'worker', lambda election: signal.raise_signal(signal.SIGTERM))"

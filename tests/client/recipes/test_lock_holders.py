@@ -66,7 +66,7 @@ async def main():
         await asyncio.Event().wait()
 asyncio.run(main())
 """
-REMEDY = re.search(r"`(reactor\.seconds = .*?)`", (ROOT / "docs" / "reference.md").read_text("utf-8"))[1]
+REMEDY = re.search(r"`(reactor\.seconds = .*?)`", (ROOT / "docs" / "use/client.md").read_text("utf-8"))[1]
 TWISTED = f"""
 import hraft
 from twisted.internet import defer, reactor, task

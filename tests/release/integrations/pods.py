@@ -298,7 +298,7 @@ store_secret() {
 
 
 class Kubernetes:
-    """The controller of the StatefulSet, the kubelets, DNS, and the part of kubectl that docs/kubernetes.md uses."""
+    """The controller of the StatefulSet, the kubelets, DNS, and the part of kubectl that docs/operate/kubernetes.md uses."""
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.claims, self.secrets = folder, folder / "claims", folder / "secrets"

@@ -1,4 +1,4 @@
-"""docs/patroni.md, with real PostgreSQL servers: an unmodified Patroni takes hraft for etcd.
+"""docs/integrate/etcd.md#postgresql-with-patroni, with real PostgreSQL servers: an unmodified Patroni takes hraft for etcd.
 
 Needs `patroni` on the PATH and PostgreSQL. PostgreSQL refuses to run as root, so root runs both as the user `postgres`.
 """
@@ -26,7 +26,7 @@ from tests.support.ports import free_ports
 from tests.support.processes import Node, ProcessCluster, wait_until
 from tests.support.requirements import needs
 
-PAGE = ROOT / "docs" / "patroni.md"
+PAGE = ROOT / "docs" / "integrate/etcd.md"
 PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: int(path.parent.name), default=None)
 PATRONI = shutil.which("patroni")
 USER = "postgres" if os.geteuid() == 0 else None

@@ -1,4 +1,4 @@
-"""The tables of docs/split-brain-rules.md, row by row."""
+"""The tables of docs/operate/split-brain.md, row by row."""
 
 import pytest
 

@@ -53,7 +53,7 @@ results = queue.Queue()
 
 def output_of(program: str, warnings_count: int = 1) -> str:
     done = subprocess.run([sys.executable, "-c", PRELUDE + dedent(program)], capture_output=True, text=True, timeout=60)
-    assert [True] * warnings_count == ["docs/embedding.md#" in line for line in done.stderr.splitlines()], done.stderr
+    assert [True] * warnings_count == ["docs/use/embedding.md#" in line for line in done.stderr.splitlines()], done.stderr
     return done.stdout.strip()
 
 

@@ -42,7 +42,7 @@ from tests.support.simulated_thread import SimulatedThread
 pytestmark = [pytest.mark.integration, pytest.mark.scenario("D24")]
 
 #: What a stopped node cannot tell from a crash or from its first start: a fault of the whole directory. The last test has the
-#: other case. docs/damaged-files.md has the same list.
+#: other case. docs/operate/backups.md#damaged-files has the same list.
 UNNOTICED = {(".", "delete"), (".", "empty"), (".", "put back")}
 STOP_SECONDS = 5.0
 SEGMENT_BYTES = 1500

@@ -128,7 +128,7 @@ class Deployment:
         """Create the certificates and the admin."""
 
         def command(text: str) -> str:
-            return documented("docs/deploying.md", text, {"~/secrets": self.secrets})
+            return documented("docs/operate/deploying.md", text, {"~/secrets": self.secrets})
 
         lines = [
             command("hraft certs ca"),

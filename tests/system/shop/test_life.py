@@ -24,10 +24,10 @@ from tests.system.shop.deployment import Deployment, Instance, documented
 pytestmark = pytest.mark.long
 
 README = "examples/shop/README.md"
-DEPLOYING = "docs/deploying.md"
-HISTORY = "docs/history.md"
-RECOVERY = "docs/recovery.md"
-SECRETS = "docs/secrets.md"
+DEPLOYING = "docs/operate/deploying.md"
+HISTORY = "docs/use/history.md"
+RECOVERY = "docs/operate/backups.md"
+SECRETS = "docs/operate/security.md#changing-secrets"
 #: The data directory in the commands of the manual.
 DATA = "/var/lib/hraft/main"
 FIRST_PRICE_CENTS = 1200
@@ -133,8 +133,8 @@ def upgrade_nodes(shop: Deployment) -> None:
 def import_new_price(shop: Deployment) -> None:
     settings = shop.folder / "settings.toml"
     settings.write_text(settings.read_text().replace(str(FIRST_PRICE_CENTS), str(PRICE_CENTS)))
-    shop.as_web(documented("docs/command-line.md", "hraft import settings.toml"))
-    shop.as_web(documented("docs/flags.md", "hraft import flags.yaml"))
+    shop.as_web(documented("docs/use/command-line.md", "hraft import settings.toml"))
+    shop.as_web(documented("docs/use/flags.md", "hraft import flags.yaml"))
     shop.as_web(documented(README, "hraft import"))
 
 
@@ -201,8 +201,8 @@ def rename_price_and_roll_back(shop: Deployment, customers: Customers) -> None:
 
 def rotate_token(shop: Deployment) -> None:
     old_login = {"Authorization": f"Bearer {shop.web_token.read_text().strip()}"}
-    _, functions = blocks_of("secrets.md", "Changing secrets")
-    create, revoke = blocks_of("secrets.md", "The token of a program")
+    _, functions = blocks_of("operate/security.md", "Changing secrets")
+    create, revoke = blocks_of("operate/security.md", "The token of a program")
     # `send_token` takes the place of `send`. The functions have an optional argument, which `set -u` would reject.
     beginning = f"set +u; umask 077\nssh() {{ cat '{shop.web_token}'; }}\nsend() {{ :; }}\n{functions}"
     shop.as_admin(beginning + create)
@@ -224,7 +224,7 @@ def kill_leader(shop: Deployment, customers: Customers) -> None:
 def replace_node(shop: Deployment) -> None:
     _, [node, _] = leader_and_followers(shop)
     lose(node)
-    shop.as_admin(documented("docs/membership.md", "hraft members replace n2", {"n2.example:12000": node.node_id}))
+    shop.as_admin(documented("docs/operate/members.md", "hraft members replace n2", {"n2.example:12000": node.node_id}))
     shop.start_nodes(node)
 
 

@@ -171,8 +171,8 @@ class MetricsTests(WireTestCase):
         self.assertEqual(len(METRICS), len({row.name for row in METRICS}))
 
     def test_the_page_names_existing_metrics(self) -> None:
-        """The beginning of docs/metrics.md is written by hand."""
-        page = (ROOT / "docs" / "metrics.md").read_text("utf-8")
+        """The beginning of docs/reference/metrics.md is written by hand."""
+        page = (ROOT / "docs" / "reference/metrics.md").read_text("utf-8")
         named = set(re.findall(r"\bhraft_\w*[a-z]\b", page))
         self.assertGreater(len(named), 3)
         self.assertEqual(set(), named - {row.name for row in METRICS})
@@ -219,7 +219,7 @@ class DeployTests(WireTestCase):
         headings = set()
         for page in (ROOT / "docs").rglob("*.md"):
             for title in re.findall(r"^#+ (.+)$", page.read_text("utf-8"), re.MULTILINE):
-                headings.add((f"docs/{page.name}", re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")))
+                headings.add((page.relative_to(ROOT).as_posix(), re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")))
         alerts = [rule for group in rules["groups"] for rule in group["rules"]]
         self.assertGreater(len(alerts), 8)
         for alert in alerts:

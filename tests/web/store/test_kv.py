@@ -1,4 +1,4 @@
-"""/v1/kv/{key}: reading and writing one key, by every row of docs/http-api.md and each of its refusals."""
+"""/v1/kv/{key}: reading and writing one key, by every row of docs/reference/http-api.md and each of its refusals."""
 
 from __future__ import annotations
 

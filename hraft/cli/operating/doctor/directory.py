@@ -136,7 +136,7 @@ def _kind_of_file_system(path: str, mounts: str) -> str:
 def _room(path: str) -> Iterator[Finding]:
     disk = disk_space(path)
     free_bytes = disk.free_bytes
-    seen, advice = f"{mebibytes(free_bytes)} free", "free disk space: docs/errors.md#disk_full"
+    seen, advice = f"{mebibytes(free_bytes)} free", "free disk space: docs/reference/errors.md#disk_full"
     if free_bytes <= DISK_RESERVE_BYTES:
         seen += f", writes are rejected below {mebibytes(DISK_RESERVE_BYTES)}"
         yield Finding(Level.PROBLEM, "room", path, seen=seen, advice=advice)

@@ -22,7 +22,7 @@ _CHOICES: Final = (
     "If you meant to keep the other cluster, stop all nodes of this cluster, and rename the data directory DIR of each node of "
     "both clusters to OLD. Choose the node of the other cluster for which `hraft recover OLD` prints the highest term, and then "
     "the highest entry. There, run `hraft recover OLD DIR`, and with systemd `chown -R hraft: DIR`. "
-    f"{START_RECOVERED_NODE} Then start all other nodes with its address in --join: docs/recovery.md#quorum-lost",
+    f"{START_RECOVERED_NODE} Then start all other nodes with its address in --join: docs/operate/backups.md#quorum-lost",
     "If you meant to keep this cluster, move the directories of the other cluster away. Run `hraft members replace` for each of "
     "its nodes that is a member here, and start its nodes with empty directories and --join. But if the other cluster is the "
     "later one and has granted locks, recover this cluster instead, or fencing tokens decrease.",

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass
 from enum import IntEnum
 
-ADVICE_FOR_CONNECTIONS = "give the node more file descriptors or memory, or add replicas: docs/capacity.md#many-programs"
+ADVICE_FOR_CONNECTIONS = "give the node more file descriptors or memory, or add replicas: docs/operate/running.md#many-programs"
 
 
 class Level(IntEnum):

@@ -14,7 +14,7 @@ from hraft.client.results import KeyValue
 from hraft.errors import HraftError
 from hraft.kv.counters import number_in
 
-ADVICE_FOR_RANGES: Final = "to reset a prefix to a revision, use `hraft export --revision`: docs/history.md#from-a-backup"
+ADVICE_FOR_RANGES: Final = "to reset a prefix to a revision, use `hraft export --revision`: docs/use/history.md#from-a-backup"
 #: A function that yields each of the given keys with its record, or with None if the key does not exist.
 ReadKeys: TypeAlias = Callable[[list[bytes]], AsyncIterator[tuple[bytes, KeyValue | None]]]
 

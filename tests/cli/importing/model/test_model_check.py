@@ -157,7 +157,7 @@ class Flags(BaseModel, extra="allow"):
 def test_the_manual_has_the_rule_for_extra_values(store):
     store.put("beta", "false")
     assert "false" == store.new_value(Flags).beta
-    assert 'extra="allow"' in (ROOT / "docs" / "settings.md").read_text("utf-8")
+    assert 'extra="allow"' in (ROOT / "docs" / "use/settings.md").read_text("utf-8")
 
 
 # --- keys that no field reads -----------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""A user prunes the wrong prefix. The commands of docs/history.md find out who did it, and bring the keys back."""
+"""A user prunes the wrong prefix. The commands of docs/use/history.md find out who did it, and bring the keys back."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ SETTINGS = {
 
 
 def steps() -> list[str]:
-    page = (ROOT / "docs" / "history.md").read_text("utf-8")
+    page = (ROOT / "docs" / "use/history.md").read_text("utf-8")
     return re.findall(r"^    (hraft .*)", page, re.MULTILINE)
 
 
