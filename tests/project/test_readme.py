@@ -147,6 +147,12 @@ def test_the_test_of_the_manual_passes_and_crashes_the_leader_in_the_middle(hraf
     test(hraft_cluster)
 
 
+@pytest.mark.not_in_production(reason="the example has no login")
+def test_the_example_of_the_index(hraft_node):
+    program = example("index.md", "greeting").replace('"localhost:11000"', "")
+    assert "hello\n" == subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+
+
 @pytest.mark.not_in_production(reason="the page shows the revisions of a fresh store")
 def test_the_page_of_concepts_prints_what_its_comments_show(hraft_node):
     program = "\n".join(examples("start/concepts.md"))
