@@ -10,6 +10,10 @@ or more is ahead of the clock, so a restored cluster can reuse revisions in two 
   the first restored cluster has used.
 
 In both cases, the operator must raise the revision above the highest revision of the earlier cluster.
+Do so after each restore, before clients connect, and make a new backup each time you raise such a revision. `hraft import-etcd`
+does not raise the revision that far.
+
+If the revision was lower than `at_least`, the cluster discards its history of changes, and watches end with `compacted`.
 """
 
 from __future__ import annotations

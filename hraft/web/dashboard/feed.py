@@ -2,6 +2,10 @@
 
 A page that reads too slowly skips some updates. The node queues nothing for such a page: it only stores the number of the last
 event that the page was sent.
+
+`GET /v1/events` sends the dashboard's own data as server-sent events, to at most 64 clients of a node. A `figures` event has the
+current metrics, once a second. `happenings` lists the node's events, each with `number`, `at_seconds`, `kind` and `words`, and
+`error` ends the stream.
 """
 
 from __future__ import annotations

@@ -1,6 +1,13 @@
 """/v1/locks: lists locks and their holders, for `hraft lock --show` and the dashboard.
 
 Each client that holds or waits for a lock has a key with a lease (see `hraft.lock_keys`). These keys form the lock's queue.
+
+Clients get the lock in the order of the `create_revision` of their keys. For the lock NAME and the lease id 26, the key of a
+Python client or `hraft lock` is `NAME/lock-000000000000001a`. Its value is JSON that describes the client, with the maximum
+number of holders in `limit`, and it waits for older lock keys of both forms. The key of an etcd client is `NAME/1a`. Its value is
+empty, and it waits for every older key that begins with `NAME/`.
+
+`GET /v1/leases` and `/v1/locks` accept `level=`. `/v1/locks` also accepts `prefix=` and `limit=`.
 """
 
 from __future__ import annotations
