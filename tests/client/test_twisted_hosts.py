@@ -1,11 +1,11 @@
-"""The Twisted service of docs/integrate/application-servers.md in real `twistd`, and a pipeline with a lock in real Scrapy."""
+"""The Twisted service of examples/exclusive_service.py in real `twistd`, and a pipeline with a lock in real Scrapy."""
 
 from __future__ import annotations
 
 import pytest
 
 from tests.client.scrapy_cases import LOCK_PIPELINE
-from tests.support.client_examples import example
+from tests.support.client_examples import EXCLUSIVE_SERVICE
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.programs import Program
 from tests.support.requirements import needs_library
@@ -86,7 +86,7 @@ def wait_for(program, words, count=1):
 @pytest.mark.parametrize("reactor", ["default", "asyncio"])
 def test_a_service_runs_in_one_process(cluster, reactor):
     [node] = cluster.start(1, "--inmem")
-    (cluster.folder / "work.tac").write_text(example("integrate/application-servers.md", "class Exclusive(") + APPLICATION)
+    (cluster.folder / "work.tac").write_text(EXCLUSIVE_SERVICE + APPLICATION)
     (cluster.folder / "twistd.py").write_text("from twisted.scripts.twistd import run\nrun()")
     words = ("twistd", "--reactor", reactor, "--pidfile=", "-ny", "work.tac")
 
@@ -114,7 +114,7 @@ def test_a_service_runs_in_one_process(cluster, reactor):
 
 def test_a_service_that_starts_only_in_part_stops_before_the_release(cluster):
     [node] = cluster.start(1, "--inmem")
-    (cluster.folder / "work.tac").write_text(example("integrate/application-servers.md", "class Exclusive(") + FAILING_PART)
+    (cluster.folder / "work.tac").write_text(EXCLUSIVE_SERVICE + FAILING_PART)
     (cluster.folder / "twistd.py").write_text("from twisted.scripts.twistd import run\nrun()")
     with Program(cluster, "first", "twistd", "--pidfile=", "-ny", "work.tac") as program:
         wait_until(lambda: "work is ending" in program.log() or "has failed" in program.log(), "the start fails")

@@ -9,6 +9,7 @@ from threading import Event
 
 import pytest
 
+from tests.support import sample_programs
 from tests.support.client_examples import example
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.programs import Program, WebServer
@@ -19,11 +20,12 @@ pytestmark = [pytest.mark.long, *(needs_library(name) for name in ("flask_limite
 #: Both fork their workers from one process, which costs the least time.
 GUNICORN = ("gunicorn", "--bind", "127.0.0.1:{port}", "--preload")
 SERVERS = {"flask_limiter": GUNICORN, "slowapi": (*GUNICORN, "--worker-class", "uvicorn.workers.UvicornWorker")}
+SOURCES = {"flask_limiter": example("integrate/libraries.md", "from flask_limiter "), "slowapi": sample_programs.SLOWAPI}
 
 
 def start(cluster, library, arguments, workers_count, **options):
     uri = f"hraft://{','.join(node.http_address for node in cluster.nodes)}"
-    source = example("integrate/libraries.md", f"from {library} ").replace('"hraft://host1:11000,host2:11000"', repr(uri))
+    source = SOURCES[library].replace('"hraft://host1:11000,host2:11000"', repr(uri))
     source = source.replace("=options", f"=options | {options}, {arguments}")
     return WebServer(cluster, "service", source, *SERVERS[library], workers_count=workers_count)
 

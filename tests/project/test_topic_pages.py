@@ -6,25 +6,33 @@ import sys
 
 import pytest
 
-from tests.support.client_examples import DOCS, examples
+from tests.support.client_examples import DOCS
 from tests.support.processes import PATIENCE_SECONDS
 from tests.support.requirements import needs_library, needs_posix
 
 pytestmark = pytest.mark.edge
 
-FLAGS = pytest.param("use/flags.md", marks=needs_library("openfeature", "openfeature"))
+FLAGS = pytest.param("use/flags.md", "# ", marks=needs_library("openfeature", "openfeature"))
 SHELL_FUNCTIONS = [f'python() {{ "{sys.executable}" "$@"; }}', 'hraft() { python -m hraft "$@"; }']
 
 
 @needs_posix
 @pytest.mark.parametrize(
-    "page", ["use/locks.md", "use/jobs.md", "use/locks.md", "use/settings.md", FLAGS, "integrate/libraries.md"]
+    ("page", "heading"),
+    [
+        ("use/locks.md", "# "),
+        ("use/locks.md", "## Elections"),
+        ("use/jobs.md", "# "),
+        ("use/settings.md", "# "),
+        FLAGS,
+        ("integrate/libraries.md", "## Rate limits"),
+    ],
 )
-def test_the_first_example_prints_what_the_page_shows(hraft_node, tmp_path, page):
-    text = (DOCS / page).read_text("utf-8")
-    [file_name] = re.findall(r"save this as `(.*?)`", text)
-    (tmp_path / file_name).write_text(examples(page)[0])
-    [session] = re.findall(r"```console\n(.*?)```", text, re.DOTALL)
+def test_the_first_example_prints_what_the_page_shows(hraft_node, tmp_path, page, heading):
+    text = (DOCS / page).read_text("utf-8").partition(heading)[2]
+    file_name = re.search(r"save this as `(.*?)`", text)[1]
+    (tmp_path / file_name).write_text(re.search(r"```python\n(.*?)```", text, re.DOTALL)[1])
+    session = re.search(r"```console\n(.*?)```", text, re.DOTALL)[1]
     commands = [line.removeprefix("$ ") for line in session.splitlines() if line.startswith("$ ")]
     output = [line for line in session.splitlines() if not line.startswith("$ ")]
 

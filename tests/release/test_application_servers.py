@@ -12,7 +12,8 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from tests.support.client_examples import example
+from tests.support import sample_programs
+from tests.support.client_examples import TRIO_LOCK, example
 from tests.support.preloaded import PATIENCE_SECONDS, start_node
 from tests.support.processes import wait_until
 from tests.support.requirements import needs, needs_library
@@ -116,16 +117,18 @@ def test_the_stop_hook_of_sanic_revokes_the_lease(cluster, environment):
 
 
 @pytest.mark.parametrize(
-    ("words", "program", "output"),
+    ("source", "program", "output"),
     [
-        pytest.param("streamlit", STREAMLIT, "True\n", marks=needs_host("streamlit"), id="streamlit"),
-        pytest.param("training", NOTEBOOK, "training\n" * 2, marks=needs_host("IPython"), id="notebook"),
-        pytest.param("joblib", "exec(open('app.py').read())", "[7, 7]\n", marks=needs_host("joblib"), id="joblib"),
-        pytest.param("import trio", TRIO, "True 0\n", marks=needs_host("trio"), id="trio"),
+        pytest.param(example(PAGE, "streamlit"), STREAMLIT, "True\n", marks=needs_host("streamlit"), id="streamlit"),
+        pytest.param(example(PAGE, "training"), NOTEBOOK, "training\n" * 2, marks=needs_host("IPython"), id="notebook"),
+        pytest.param(
+            sample_programs.PROCESS_POOL, "exec(open('app.py').read())", "[7, 7]\n", marks=needs_host("joblib"), id="joblib"
+        ),
+        pytest.param(TRIO_LOCK, TRIO, "True 0\n", marks=needs_host("trio"), id="trio"),
     ],
 )
-def test_a_program(cluster, environment, words, program, output):
-    (cluster.folder / "app.py").write_text(example(PAGE, words))
+def test_a_program(cluster, environment, source, program, output):
+    (cluster.folder / "app.py").write_text(source)
     (cluster.folder / "program.py").write_text(program)
     command = [sys.executable, "program.py"]
     ended = subprocess.run(command, cwd=cluster.folder, env=environment, capture_output=True, text=True, check=False)

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from textwrap import dedent
 
 from tests.client.scrapy_cases import LOCK_PIPELINE
-from tests.support.client_examples import DOCS, example
+from tests.support import sample_programs
+from tests.support.client_examples import DOCS, EXCLUSIVE_SERVICE, TRIO_LOCK, example
 
 #: Replaces the recipes' time to live, because the test waits for renewals, and for the locks of killed processes to expire.
 TTL_SECONDS = 5
@@ -103,14 +104,14 @@ NOTEBOOK = example("integrate/application-servers.md", 'print("training")')
 BLOCKING_WORK = example("use/locks.md", "def run_locked")
 ONCE_BLOCK = example("use/jobs.md", 'print("sending the bills")')
 ONCE_DECORATOR = example("use/jobs.md", "def send_report")
-BILL = example("use/jobs.md", "def bill")
+BILL = sample_programs.BILL
 RUN_DAILY = example("use/jobs.md", "def run_daily")
-RUN_UNLESS_BUSY = example("use/jobs.md", "def run_unless_busy")
+RUN_UNLESS_BUSY = sample_programs.RUN_UNLESS_BUSY
 CAMPAIGN = example("use/locks.md", "print(leader.value)")
 LEAD = example("use/locks.md", "def lead")
 SCHEDULER = example("integrate/libraries.md", "AsyncIOScheduler")
-EXCLUSIVE = example("integrate/application-servers.md", "class Exclusive(")
-TRIO = example("integrate/application-servers.md", "import trio")
+EXCLUSIVE = EXCLUSIVE_SERVICE
+TRIO = TRIO_LOCK
 CHARGE_RENT = example("use/locks.md", "def charge_rent")
 #: The examples that the programs below are made of.
 EXAMPLES = (
@@ -390,7 +391,7 @@ RECIPES = {
     ),
     "Scrapy command": Recipe(
         shell_program(
-            hraft_script("integrate/application-servers.md", "-- scrapy crawl books", f"{PYTHON} -m scrapy crawl books")
+            f"exec {PYTHON} -m hraft lock web/locks/crawls/books --ttl {TTL_SECONDS} -- {PYTHON} -m scrapy crawl books"
         ),
         PROCESS_TRIGGERS,
         libraries=("scrapy",),

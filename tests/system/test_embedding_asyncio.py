@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.support import sample_programs
 from tests.support.client_examples import example, usage_warnings
 from tests.support.ports import free_ports
 from tests.support.processes import Node, ProcessCluster, wait_until
@@ -28,7 +29,7 @@ MODULES = {
     "embedded": example("use/embedding.md", "def running_node"),
     "visits": example("use/embedding.md", "def write_reports"),
     "tally": TALLY,
-    "votes": example("use/embedding.md", "running_node(Tally())") + example("use/embedding.md", "def is_leader") + MORE_ROUTES,
+    "votes": example("use/embedding.md", "running_node(Tally())") + sample_programs.IS_LEADER + MORE_ROUTES,
 }
 
 

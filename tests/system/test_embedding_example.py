@@ -14,6 +14,7 @@ from unittest import TestCase
 import pytest
 
 from hraft.testing import Cluster, NodeProcess
+from tests.support import sample_programs
 from tests.support.client_examples import example
 from tests.support.paths import ROOT
 
@@ -21,7 +22,7 @@ pytestmark = pytest.mark.integration
 
 PAGE = ROOT / "docs" / "use/embedding.md"
 APPLICATION = example("use/embedding.md", "class Tally")
-COUNTER = example("use/embedding.md", "class Counter")
+COUNTER = sample_programs.IDEMPOTENT_COUNTER
 IN_A_THREAD = example("use/embedding.md", "web-node")
 TEST_WITH_A_NODE = example("use/testing.md", "hraft_node.kill")
 
@@ -30,7 +31,7 @@ def test_the_example(hraft_cluster: Callable[..., Cluster]) -> None:
     """The code works for readers who copy it."""
     namespace: dict[str, Any] = {"__name__": "tally"}
     exec(compile(APPLICATION, str(PAGE), "exec"), namespace)
-    exec(example("use/embedding.md", "hraft_cluster").replace("from tally import Tally", ""), namespace)
+    exec(sample_programs.CRASH_TEST.replace("from tally import Tally", ""), namespace)
     namespace["test_votes_survive_a_crash"](hraft_cluster)
 
 

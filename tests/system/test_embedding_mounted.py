@@ -1,4 +1,4 @@
-"""The application of docs/use/embedding.md that has the API below /store, with each kind of client."""
+"""An application that has the API below /store, with each kind of client."""
 
 from __future__ import annotations
 
@@ -7,15 +7,16 @@ import sys
 
 import pytest
 
+from tests.support import sample_programs
 from tests.support.browser import DashboardTab, chromium
-from tests.support.client_examples import PROGRAMS, example
+from tests.support.client_examples import PROGRAMS
 from tests.support.dashboard_steps import try_keys
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster, wait_until
 
 pytestmark = pytest.mark.integration
 
-APPLICATION = example("use/embedding.md", "putChild")
+APPLICATION = sample_programs.MOUNTED_API
 
 
 class ShopNode(Node):

@@ -11,13 +11,16 @@ import pytest
 from hraft.errors import ChangeRefused, OutcomeUnknown
 from hraft.kv.commands import Set, encode_command
 from hraft.testing import Cluster, SafetyViolation
-from tests.support.client_examples import example, examples
+from tests.support import sample_programs
+from tests.support.client_examples import example
 from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.long
 
 PAGE = ROOT / "docs" / "use/testing.md"
-[_, _, _, PROGRAM, CURE, EXAMPLE] = examples(PAGE.name)
+PROGRAM = sample_programs.SALE
+CURE = sample_programs.FENCED_SALE
+EXAMPLE = example("use/testing.md", "from tally import")
 EXAMPLE_TESTS = re.findall(r"^def (test_\w+)", EXAMPLE, re.MULTILINE)
 
 

@@ -83,7 +83,7 @@ def deployed(cluster):
 
 
 def test_each_function_for_a_client_has_a_use():
-    known = [*USES, *ENDLESS_USES, "def work(", "def locked("]  # The tests of their pages run the last two.
+    known = [*USES, *ENDLESS_USES, "def work(", "def locked(", "def schedule("]  # Other tests run the last three.
     functions = [source for source in recipes() if re.search(r"def \w+\(client\b", source)]
     assert [] == [source for source in functions if not any(text in source for text in known)]
 
