@@ -69,9 +69,9 @@ def test_readme_with_curl(cluster: ProcessCluster) -> None:
         node.command = lambda options=defaults + options: [*cluster.twist, "hraft", *localised(options)]
         node.start().wait_until_started()
     commands = CURL_AND_OUTPUT.findall(text)
-    assert len(commands) == 6
+    assert len(commands) == 4
     for number, (command, shown) in enumerate(commands):
-        if number == 4:
+        if number == 2:
             grep, line = re.search(r"^    (grep .*)\n    # (.*)", text, re.MULTILINE).groups()
             [path] = glob(localised(grep)[-1])
             entries = [json.loads(each) for each in Path(path).read_text("utf-8").splitlines() if each]
@@ -125,14 +125,14 @@ def test_readme_programs(hraft_node):
         assert [] == usage_warnings(done.stderr)
 
 
-def test_the_readme_undoes_a_wrong_setting_without_a_warning(hraft_node, capfd):
+def test_a_wrong_setting_is_undone_without_a_warning(hraft_node, capfd):
     def hraft(line):
         return subprocess.check_output([sys.executable, "-m", "hraft", *line.split()], text=True, timeout=PATIENCE_SECONDS)
 
-    right, wrong, history, undo = re.findall(r"hraft (\w+ web/settings/colour[^#\n]*)", README.read_text("utf-8"))
-    hraft(right)
-    hraft(wrong)
-    hraft(undo.replace("REVISION", hraft(history).split()[0]))
+    hraft("put web/settings/colour green")
+    hraft("put web/settings/colour red")
+    revision = hraft("history web/settings/colour").split()[0]
+    hraft(f"undo web/settings/colour {revision}")
     assert "green" == hraft("get web/settings/colour").strip()
     assert "counter" not in capfd.readouterr().err
 

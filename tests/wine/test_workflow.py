@@ -14,6 +14,8 @@ def test_actionlint_accepts_it():
     subprocess.run(["actionlint", WORKFLOW], check=True)
 
 
-def test_it_has_the_commands_of_the_readme():
-    commands = re.findall(r"^    (python3? -m venv .*)", (ROOT / "README.md").read_text("utf-8"), re.MULTILINE)
+def test_it_has_the_commands_of_the_readme_and_those_for_windows():
+    windows = (ROOT / "docs" / "start/tutorial.md").read_text("utf-8").partition("## On Windows")[2]
+    text = (ROOT / "README.md").read_text("utf-8") + windows
+    commands = re.findall(r"^    (python3? -m venv .*)", text, re.MULTILINE)
     assert [command in WORKFLOW.read_text("utf-8") for command in commands] == [True] * 4
