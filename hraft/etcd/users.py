@@ -6,6 +6,9 @@ An hraft user has one of three fixed roles, and can be limited to certain keys. 
 - What etcd calls a user without a role is an hraft user who has access to no keys.
 - In etcd, key permissions belong to a role, not to a user. A user who is limited to certain keys is therefore shown with a
   personal role, such as `write:bob`.
+
+Only `hraft users change` can raise or lower a personal role. Granting a role never takes a permission away or lifts the limit on
+keys. Revoking a role removes all of the user's access, and deletes that limit along with it.
 """
 
 from __future__ import annotations

@@ -60,7 +60,7 @@ def test_base_settings_combine_keys_and_the_environment(hraft_node, may_block, m
     monkeypatch.setenv("SHOP_PAGE_SIZE", "30")
     first, last = example("use/settings.md", "class Settings(BaseSettings)").split("settings = Blocking")
     names = {"__name__": "example"}
-    exec(f"{first}{example('settings.md', 'class Overridable')}settings = Blocking{last.replace('Settings', model)}", names)
+    exec(f"{first}{example('use/settings.md', 'class Overridable')}settings = Blocking{last.replace('Settings', model)}", names)
     with names["settings"] as settings, BlockingClient() as client:
         assert 30 == names["page_size"]()
         client.put("web/settings/page_size", "50")

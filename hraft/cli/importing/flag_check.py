@@ -1,4 +1,9 @@
-"""The checks of `hraft import --flags`. Values are parsed by the same code as in the provider for OpenFeature."""
+"""The checks of `hraft import --flags`. Values are parsed by the same code as in the provider for OpenFeature.
+
+`hraft import --flags` refuses to replace a boolean flag with a plain string or number, such as `of` or `60`. A string flag that
+is set to `off` looks like a switch, so the import does not change it to another string, such as `shadow`. Such values belong in
+the `variants` of a definition.
+"""
 
 from __future__ import annotations
 

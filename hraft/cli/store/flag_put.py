@@ -1,4 +1,8 @@
-"""Warns if the new value of a switch or a percentage is probably mistyped."""
+"""Warns if the new value of a switch or a percentage is probably mistyped.
+
+In a folder named `flags/`, `hraft put` warns if you replace a percentage with a number other than 0, or a switch or percentage
+with other text. It still writes the value, and prints the command that undoes it.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,11 @@
 """Reads a file of feature flags, with one key for each flag.
 
 The file is in flagd's format, with a table `flags`, or is itself a table of flags. A flag is a short value or a definition.
+
+Each flag gets a copy of the file's `metadata`, and of the `$evaluators` that it refers to.
+
+In YAML, an unquoted `yes`, `no`, `on` or `off` is a string inside an object, a list or a comparison, so the import warns about
+it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""Reads the output of `consul kv export` and `etcdctl get -w json`, and writes the etcd format."""
+"""Reads the output of `consul kv export` and `etcdctl get -w json`, and writes the etcd format.
+
+If every value in etcdctl's output is empty, it may have come from `--keys-only`, so the import refuses to let it overwrite a
+non-empty value.
+
+These exports contain complete keys, so `--prefix` would double their prefix. If that would delete the original keys, `--prune`
+refuses the file and prints a `jq` command that removes the prefix. It also refuses etcdctl output that `--limit` has cut short.
+"""
 
 from __future__ import annotations
 
