@@ -5,6 +5,14 @@
 
 Successful logins are cached until the user changes, so that a password is not hashed for each request. The cache contains a keyed
 digest of the header, and never the header itself.
+
+After ten wrong passwords for one user, or fifty in total, a client's address gets status 429. An IPv6 /64 network counts as one
+address.
+
+When a user is changed or removed, the nodes close that user's watches and abort their backup downloads. hraft's own clients
+resume a watch if the user still has access. Requests that arrived earlier may still complete. A node without a leader cannot
+learn that a user was removed, so that user can still see its status and read its data with `level=stale`. It answers other
+requests from the cluster's users with 503. A node that is far behind also serves its old data to a removed user.
 """
 
 from __future__ import annotations

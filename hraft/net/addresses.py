@@ -4,6 +4,10 @@ localhost:11000     one interface
 :11000              all interfaces, as in Go; as a target or an advertised address it means localhost:11000
 [::1]:11000         an IPv6 address needs brackets
 tcp:11000:interface=10.0.0.7   a Twisted endpoint string, recognized by its first word
+
+A node listens on every address that a host name resolves to, and with `:port` on IPv4 and IPv6. An unprotected `:port` stays on
+localhost if --join only lists this machine. If the cluster spans several machines, `:port` also needs --advertise. With port 0,
+the node takes any free port, and logs it. The endpoints include `unix:PATH`, `systemd:...`, and for HTTP only, `ssl:...`.
 """
 
 from __future__ import annotations

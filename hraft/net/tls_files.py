@@ -2,6 +2,10 @@
 
 `ssl` and `cryptography` parse the files. This module only refuses the files that they would hang on, read only in part, or reject
 without a usable reason. Each error is a CertificateUnusable whose message begins with `where`: the option and the file.
+
+Certificates and keys must be regular files in PEM format. Each `-----BEGIN` and `-----END` marker needs a line of its own,
+without indentation. hraft refuses a file that it could only read in part, and a key with a passphrase. In a client's `cert`
+file, put its own certificate first, followed by any intermediate ones.
 """
 
 from __future__ import annotations

@@ -8,6 +8,12 @@ before the first reports have arrived.
 Members report a full disk to the leader, and send their quota in the connection handshake. They need not report the size of their
 state, because it is the same on all members. Only the leader checks for room, before it proposes a command. So nodes with
 different quotas still apply the same entries.
+
+The alarm `disk_full` ends when the free space is 25 % more than --disk-reserve-mib. The value 0 turns the reserve off. A leader
+with the alarm transfers the leadership, and a follower keeps working as long as it has any free space.
+
+Writes are accepted as soon as the store is below the quota, and the alarm `quota_exceeded` ends three seconds later. /readyz
+and /health ignore that alarm.
 """
 
 from __future__ import annotations

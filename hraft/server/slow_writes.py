@@ -1,4 +1,7 @@
-"""Logs slow writes, so that the log explains an incident even without Prometheus."""
+"""Logs slow writes, so that the log explains an incident even without Prometheus.
+
+If the disk syncs are quick on every node, the cause of slow writes is to be found in the network, the CPU or elections.
+"""
 
 from __future__ import annotations
 

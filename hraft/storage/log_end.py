@@ -17,6 +17,10 @@ this file (docs/operate/backups.md#damaged-files). The node then starts without 
 that lacks acknowledged writes. A member that has applied such a write stops serving requests, keeps its files, and raises the
 alarm `state_differs`. The alarm can be delayed by up to ten minutes. It is never raised if a snapshot from the leader replaces
 the member's data first.
+
+A crash or a power failure does not lose acknowledged writes by itself. But if a faulty disk or a script then destroys the last
+entries, the node may not notice. This only affects entries from the second before a crash, or from about half a minute before a
+power failure.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """Detects that log or snapshot files are missing from a data directory.
 
 The checks are used both by a starting node and by `hraft log verify`.
+
+If the disk can't read a block (`Input/output error`), `hraft log verify` and `hraft recover` treat it as damage and name the
+file. A node exits with 1 if that block is in its log. It drops nothing, so you can simply start it again if the error was
+temporary.
 """
 
 from __future__ import annotations

@@ -68,7 +68,6 @@ def test_the_socket_units_match_the_options(name: str) -> None:
     [endpoint] = re.findall(r"systemd:\S+", text)
     assert f"name={name}" in endpoint
     assert endpoint in HANDED_OVER
-    assert endpoint in (ROOT / "docs" / "operate/running.md").read_text("utf-8")
 
 
 @pytest.mark.parametrize("name", ["http", "raft"])

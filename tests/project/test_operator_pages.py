@@ -58,21 +58,33 @@ def line_of(page: str, words: str) -> str:
     return next(line for line in text_of(page).splitlines() if line.startswith("    ") and words in line)
 
 
-def shown_output(page: str) -> str:
-    return text_of(page).split("```text\n")[1].partition("\n```")[0]
+def shown_output(page: str, heading: str) -> str:
+    section = text_of(page).partition(f"# {heading}\n")[2]
+    return section.split("```text\n")[1].partition("\n```")[0]
 
 
-def check_output(page: str, output: str) -> None:
-    """Compare an output with the first one on a page. Numbers may differ, and `...` stands for any text."""
-    pattern = ".*".join(re.escape(part) for part in re.split(r"\w*\.\.\.", shown_output(page)))
+def check_output(page: str, heading: str, output: str) -> None:
+    """Compare an output with the first one after a heading. Numbers may differ, and `...` stands for any text."""
+    pattern = ".*".join(re.escape(part) for part in re.split(r"\w*\.\.\.", shown_output(page, heading)))
     assert re.search(re.sub(r"\d+", r"\\d+", pattern), output), output
 
 
 @pytest.mark.usefixtures("node")
 def test_a_backup_is_written_with_and_without_compression(cluster: ProcessCluster) -> None:
-    check_output("operate/backups.md", shell(cluster, first_block("operate/backups.md", "Backups")))
-    shell(cluster, line_of("operate/backups.md", "gzip"))
+    check_output(
+        "operate/backups.md", "Backups and recovery", shell(cluster, first_block("operate/backups.md", "Backups and recovery"))
+    )
+    shell(cluster, "umask 022\n" + line_of("operate/backups.md", "gzip"))
     assert b"coffee" in gzip.decompress((cluster.folder / "today.gz").read_bytes())
+    assert 0o600 == (cluster.folder / "today.jsonl").stat().st_mode & 0o777
+    assert 0o600 == (cluster.folder / "today.gz").stat().st_mode & 0o777
+
+
+@pytest.mark.usefixtures("node")
+def test_a_backup_from_a_pod_is_only_readable_by_its_owner(cluster: ProcessCluster) -> None:
+    kubectl = 'kubectl() { shift 5; "$@"; }\n'
+    shell(cluster, "umask 022\n" + kubectl + line_of("operate/kubernetes.md", "hraft backup"))
+    assert 0o600 == (cluster.folder / "backup.jsonl").stat().st_mode & 0o777
 
 
 def test_the_steps_for_systemd_let_the_node_write_backups(cluster: ProcessCluster) -> None:
@@ -94,7 +106,7 @@ def test_the_steps_for_systemd_let_the_node_write_backups(cluster: ProcessCluste
 @pytest.mark.usefixtures("node")
 def test_du_lists_the_largest_prefixes(cluster: ProcessCluster) -> None:
     """Only a terminal gets the heading and the total."""
-    _, *rows, _ = shown_output("operate/running.md").splitlines()
+    _, *rows, _ = shown_output("operate/running.md", "Capacity").splitlines()
     assert " ".join(rows).split() == shell(cluster, first_block("operate/running.md", "Capacity")).split()
 
 
@@ -103,30 +115,32 @@ def test_recover_prints_the_last_entry(cluster: ProcessCluster, node: Node) -> N
     output = shell(
         cluster, f"OLD={shlex.quote(str(node.directory))}\n" + first_block("operate/backups.md", "From a remaining node")
     )
-    check_output("operate/backups.md", output.replace(node.node_id, "n2.example:12000", 1))
+    check_output("operate/backups.md", "From a remaining node", output.replace(node.node_id, "n2.example:12000", 1))
 
 
 def test_verify_names_the_missing_file(cluster: ProcessCluster, node: Node) -> None:
     node.terminate()
     for path in (node.directory / "log").iterdir():
         path.unlink()
-    check_output("operate/backups.md", shell(cluster, first_block("operate/backups.md", "Damaged files"), code=1))
+    check_output(
+        "operate/backups.md", "Damaged files", shell(cluster, first_block("operate/backups.md", "Damaged files"), code=1)
+    )
 
 
 def test_a_renewal_prints_the_replaced_files(cluster: ProcessCluster) -> None:
     shell(cluster, "hraft certs ca . && hraft certs node . n0.example --host n0.example")
     output = shell(cluster, "host=n0.example\n" + line_of("operate/security.md", "hraft certs renew"))
-    check_output("operate/security.md", output.replace("\t", "  "))
+    check_output("operate/security.md", "Renewal", output.replace("\t", "  "))
 
 
 @needs_program("curl")
 def test_curl_reads_a_key_over_https(cluster: ProcessCluster) -> None:
     shell(cluster, first_block("operate/security.md", "TLS"))
-    start, requests = text_of("operate/security.md").partition("    twist hraft ")[2].split("\n\n")[:2]
-    *options, _ = start.replace("\\\n", "").replace("certs/", f"{cluster.folder}/certs/").split()
+    start, requests = blocks_of("operate/security.md", "TLS")[1:]
+    _, _, *options, _ = start.replace("\\\n", "").replace("certs/", f"{cluster.folder}/certs/").split()
     node = cluster.node(*PATIENT, *options).start()
     node.wait_for_log("hraft started successfully")
-    check_output("operate/security.md", shell(cluster, requests.replace("11000", str(node.http_port))))
+    check_output("operate/security.md", "TLS", shell(cluster, requests.replace("11000", str(node.http_port))))
 
 
 def test_a_machine_joins_a_cluster_with_tls_and_users(cluster: ProcessCluster) -> None:
@@ -148,9 +162,8 @@ def test_a_machine_joins_a_cluster_with_tls_and_users(cluster: ProcessCluster) -
         machines[host].options = (*PATIENT, *options.split())
         machines[host].start()
 
-    first_install, first_secrets, first_start, _ = blocks_of("operate/deploying.md", "systemd")
-    install, secrets, new_start, check = blocks_of("operate/members.md", "Adding a machine with TLS")
-    assert (first_install, first_start) == (install, new_start)
+    _, first_secrets, first_start, _ = blocks_of("operate/deploying.md", "systemd")
+    secrets, check = blocks_of("operate/members.md", "Adding a machine with TLS")
     for host in machines:
         (cluster.folder / host).mkdir()
     run(founders[0], f"exec <<< 'correct horse'\n{first_secrets}")
@@ -160,7 +173,7 @@ def test_a_machine_joins_a_cluster_with_tls_and_users(cluster: ProcessCluster) -
         machines[host].wait_for_log("hraft started successfully")
 
     run(founders[0], secrets)
-    start(newcomer, new_start)
+    start(newcomer, first_start)
     machines[newcomer].wait_for_log("hraft started successfully")
     wait_until(lambda: len(re.findall(r"^.*\b(?:voter|leader|follower)\b", run(newcomer, check), re.MULTILINE)) == 4, "all vote")
 

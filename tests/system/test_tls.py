@@ -20,20 +20,17 @@ from hraft import BlockingClient, read_credentials
 from hraft.auth.users import hash_token
 from tests.support import certificates
 from tests.support.client_threads import in_thread
-from tests.support.paths import ROOT
+from tests.support.pages import first_block
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster, wait_until
 
 pytestmark = pytest.mark.integration
-
-PAGE = ROOT / "docs" / "operate/security.md"
 
 
 @pytest.fixture
 def secured(cluster: ProcessCluster) -> ProcessCluster:
     """A cluster whose certificates are in certs/, created with the commands of the page."""
-    for line in PAGE.read_text("utf-8").splitlines():
-        if line.startswith("    hraft certs "):
-            hraft(cluster, *shlex.split(line)[1:])
+    for line in first_block("operate/security.md", "TLS").strip().splitlines():
+        hraft(cluster, *shlex.split(line)[1:])
     folder = cluster.folder / "certs"
     cluster.context = ssl.create_default_context(cafile=str(folder / "ca.pem"))
     cluster.context.load_cert_chain(folder / "ops.pem", folder / "ops-key.pem")

@@ -345,6 +345,10 @@ def certs() -> None:
 
     Anyone who can read DIR/ca-key.pem can create certificates that the cluster accepts. In production, store that file elsewhere,
     or use your existing certificate authority.
+
+    To sign with your existing authority, save its certificate as DIR/ca.pem and its key, without a passphrase, as
+    DIR/ca-key.pem. For an intermediate authority, add its parents' certificates to ca.pem, so that their constraints are
+    checked too. Its name constraints must allow the nodes' host names.
     """
 
 

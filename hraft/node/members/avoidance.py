@@ -1,6 +1,15 @@
 """Tells the Raft core which voters run with --avoid-leadership, and logs why such a voter leads or hands over.
 
 The rules are in `hraft.raft.avoidance`.
+
+The pause before a hand-over doubles up to 320 seconds, until the voter with the option restarts. The option can add one
+election timeout to a failover. The preferred voters, which run without it, are tried first even when they are unhealthy:
+
+- If their disks are slow, a failover can take 3 to 15 election timeouts. If every majority needs one of those disks, the
+  cluster can stay without a leader.
+- If they crash whenever they lead, they take turns. Elections only ignore `--avoid-leadership` after two leaders in a row have
+  each lasted less than ten seconds.
+- If one can't reach a majority, each hand-over to it fails and stops writes for about four election timeouts.
 """
 
 from __future__ import annotations

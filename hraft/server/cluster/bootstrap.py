@@ -15,7 +15,8 @@ Two nodes never both create a cluster, for these reasons:
 3. A restarted process accepts a founder only after every address has replied that there is no cluster. A founder that has created
    its cluster never sends such a reply.
 
-If the founder fails before the other nodes have joined, they wait for it.
+If the founder fails before the other nodes have joined, they wait for it. If its disk is lost, the operator must restart the
+others, so that they stop waiting.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The tables of docs/operate/split-brain.md, row by row."""
+"""The cases in the docstring of `hraft.server.cluster.split_brain_rule`, one by one."""
 
 import pytest
 
