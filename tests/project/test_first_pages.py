@@ -256,7 +256,8 @@ def test_the_backup_drill_leaves_the_running_cluster_alone(cluster: ProcessClust
     copy.terminate()
     reader.run(reader.commands("rm -r"))
 
-    assert reader.outputs == []
+    # test_operator_pages.py compares the outputs of `hraft recover` and `hraft log verify`.
+    assert ["node", "damaged:"] == [output.split()[0] for output in reader.outputs]
     assert not (cluster.folder / "drill").exists()
     assert "red" == reader.run("hraft get web/settings/colour").strip()
     for node in nodes:

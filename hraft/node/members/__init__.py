@@ -19,4 +19,9 @@ zero.
 
 A member falls behind while writes arrive faster than its link can carry them. If it is needed for a majority, writes wait for
 it.
+
+Each member needs a link of at least 100 kbit/s. If a member behind a slow link might ever be needed for a majority, raise
+--election-timeout on every node, for example to 2000 for 1 Mbit/s. Otherwise, one large write can unseat the leader.
+
+All nodes need the same --reap-after: at least 10 seconds, and preferably several hours.
 """
