@@ -49,7 +49,7 @@ def test_no_page_asks_another_server(site: Path) -> None:
 
 
 def test_raft_md_links_each_lesson_with_and_without_its_rule(site: Path) -> None:
-    linked = set(re.findall(r'href="(lessons/[^"]+)"', (site / "raft.html").read_text("utf-8")))
+    linked = set(re.findall(r'href="(lessons/[^"]+)"', (site / "learn" / "raft.html").read_text("utf-8")))
     unsafe = [*(f"{rule}-without-{rule}" for rule in RULES), "partition-without-terms", "figure-8-without-own-term"]
     assert {f"lessons/{name}.html" for name in (*LESSONS, *unsafe)} == linked
     for link in linked:
@@ -58,11 +58,11 @@ def test_raft_md_links_each_lesson_with_and_without_its_rule(site: Path) -> None
 
 def test_each_lesson_links_raft_md_the_next_lesson_and_its_other_version(site: Path) -> None:
     def links_of(name: str) -> set[str]:
-        return set(re.findall(r'<a href="([^"]+)"', (site / "lessons" / name).read_text("utf-8")))
+        return set(re.findall(r'<a href="([^"]+)"', (site / "learn" / "lessons" / name).read_text("utf-8")))
 
     for number, lesson in enumerate(LESSONS):
         common = {"../raft.html", *(f"{following}.html" for following in LESSONS[number + 1 : number + 2])}
-        unsafe = {path.name for path in (site / "lessons").glob(f"{lesson}-without-*.html")}
+        unsafe = {path.name for path in (site / "learn" / "lessons").glob(f"{lesson}-without-*.html")}
         assert common | unsafe == links_of(f"{lesson}.html")
         for name in unsafe:
             assert common | {f"{lesson}.html"} == links_of(name)
