@@ -53,7 +53,7 @@ def test_raft_md_links_each_lesson_with_and_without_its_rule(site: Path) -> None
     unsafe = [*(f"{rule}-without-{rule}" for rule in RULES), "partition-without-terms", "figure-8-without-own-term"]
     assert {f"lessons/{name}.html" for name in (*LESSONS, *unsafe)} == linked
     for link in linked:
-        assert ("-without-" in link) == bool(re.search(r'"harm":"\w', (site / link).read_text("utf-8"))), link
+        assert ("-without-" in link) == bool(re.search(r'"harm":"\w', (site / "learn" / link).read_text("utf-8"))), link
 
 
 def test_each_lesson_links_raft_md_the_next_lesson_and_its_other_version(site: Path) -> None:
