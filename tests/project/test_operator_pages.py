@@ -78,6 +78,8 @@ def test_a_backup_is_written_with_and_without_compression(cluster: ProcessCluste
     assert b"coffee" in gzip.decompress((cluster.folder / "today.gz").read_bytes())
     assert 0o600 == (cluster.folder / "today.jsonl").stat().st_mode & 0o777
     assert 0o600 == (cluster.folder / "today.gz").stat().st_mode & 0o777
+    shell(cluster, line_of("operate/backups.md", "gzip").replace("hraft backup -", "false"), code=1)
+    assert b"coffee" in gzip.decompress((cluster.folder / "today.gz").read_bytes())
 
 
 @pytest.mark.usefixtures("node")
