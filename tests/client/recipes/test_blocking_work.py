@@ -9,6 +9,7 @@ import pytest
 
 from hraft import AsyncioClient, LockTimeout
 from tests.support.client_examples import example
+from tests.support.client_runners import in_asyncio
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 
 pytestmark = pytest.mark.edge
@@ -43,7 +44,7 @@ def test_a_cancelled_call_keeps_its_lock_until_the_work_has_ended(recipe):
         task.cancel()
         await asyncio.wait([task])
 
-    asyncio.run(cancel())
+    in_asyncio(cancel())
     holder = recipe.blocking.lock(NAME).holder()
     may_end.set()
     recipe.threads.shutdown()
@@ -61,7 +62,7 @@ def test_a_cancelled_call_that_already_waits_still_does_its_work(recipe):
         await asyncio.wait([task])
 
     with recipe.blocking.lock(NAME):
-        asyncio.run(cancel())
+        in_asyncio(cancel())
         assert not has_worked.is_set()
     assert has_worked.wait(PATIENCE_SECONDS)
 
@@ -77,7 +78,7 @@ def test_a_waiting_call_leaves_the_shared_threads_of_asyncio_free(recipe):
 
     lock = recipe.blocking.lock(NAME)
     lock.acquire()
-    assert "result" == asyncio.run(main(lock))
+    assert "result" == in_asyncio(main(lock))
 
 
 def test_a_leader_continues_if_its_step_does_not_get_its_lock(hraft_node, may_block):
@@ -94,4 +95,4 @@ def test_a_leader_continues_if_its_step_does_not_get_its_lock(hraft_node, may_bl
             await names["lead"](client, "worker", step)
 
     with pytest.raises(EOFError):
-        asyncio.run(main())
+        in_asyncio(main())
