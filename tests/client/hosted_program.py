@@ -259,6 +259,8 @@ def celery():
         is_ours = any(frame.filename.startswith(folder) for frame in traceback.extract_tb(report.exc_traceback))
         if report.exc_type in (SoftTimeLimitExceeded, TimeLimit) and not is_ours:
             discarded.append(report.exc_type)
+        elif report.exc_type is AttributeError and "'SocketIO' object" in str(report.exc_value):
+            pass  # The time limit has interrupted the standard library's constructor, and the finalizer misses an attribute.
         else:
             sys.__unraisablehook__(report)
 

@@ -55,7 +55,7 @@ async def main():
     global mirror
     async with AsyncioClient(endpoints) as client, AsyncioClient(endpoints) as reader:
         async with reader.mirror(f"{name}/", cache=f"{name}.cache") as mirror:
-            for number in range(100):
+            for number in range(1_000_000):
                 request = Path(f"{name}.{number}.step")
                 while not request.exists():
                     await asyncio.sleep(0.02)
