@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import threading
 from abc import abstractmethod
 from collections.abc import AsyncGenerator, Callable
@@ -11,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred
 
 from benchmarks.endurance.driver import LOCK_WAIT_SECONDS, TTL_SECONDS, Driver, Failed, Held, LeaseGone, Record
 from hraft import AsyncioClient, BlockingClient, ConditionFailed, KeyValue, LeaseNotFound, LockTimeout, TwistedClient
@@ -169,8 +170,12 @@ class TwistedDriver(HraftDriver):
             with suppress(InvalidStateError):  # It was cancelled.
                 deliver(outcome)
 
+        async def call() -> Any:
+            value = function()
+            return await value if inspect.isawaitable(value) else value
+
         def start() -> None:
-            started.append(maybeDeferred(function))
+            started.append(Deferred.fromCoroutine(call()))
             started[0].addCallbacks(partial(finish, result.set_result), lambda error: finish(result.set_exception, error.value))
 
         self._reactor.callFromThread(start)
