@@ -182,7 +182,11 @@ def test_a_signal_ends_the_wait_for_a_password(start_holder, tmp_path):
 import signal, time
 from hraft.cli import session
 signal.signal(signal.SIGINT, signal.default_int_handler)  # A test run in the background ignores this signal.
-session.credentials_of = lambda *_: (print("Password:", flush=True), time.sleep(600))
+def prompt(*_):
+    print("Password:", flush=True)
+    while True:  # Python would miss a signal that arrives just before one long sleep.
+        time.sleep(0.05)
+session.credentials_of = prompt
 """
     process = start_holder(prompt + COMMAND, "lock", "job", *JOB)
     process.send_signal(signal.SIGINT)
