@@ -162,10 +162,11 @@ class Hraft(System):
                 command += ["--haddr-adv", f"{host}:{ports[2 * number]}", "--raddr-adv", f"{host}:{ports[2 * number + 1]}"]
             self._run(f"node{number}", [*command, str(self.folder / f"node{number}")], environment)
             self._wait(partial(self._has_voters, number + 1), f"{number + 1} voters")
-        self._wait(lambda: self._status().get("leader"), "a leader")
+        self._wait(self._is_first_leading, "the first node as the leader")
+
+    def _is_first_leading(self) -> bool:
         status = self._status()
-        if status["leader"] != status["me"]:
-            raise SystemExit(f"{self.name}: another node leads than the first; start again")
+        return bool(status) and status["leader"] == status["me"]
 
     def _has_voters(self, count: int) -> bool:
         return len(self._status().get("voters", ())) == count
