@@ -7,7 +7,8 @@ linearizable. No node may have stopped by itself or logged a traceback. Otherwis
 data remain.
 
 With `--python-clients`, three programs also use hraft's own clients (`programs.py`), behind relays that lose responses
-(`relays.py`). `model.py` checks their history, and `achievements.py` lists what they must have done.
+(`relays.py`). `model.py` checks their history, and `achievements.py` lists what they must have done. Until they have
+done it, the cluster gets time to recover after each round of faults.
 
 Packet loss needs root, iproute2 and nftables. The seed selects the faults, but not their exact times.
 """

@@ -22,6 +22,10 @@ START_SECONDS = 60.0
 #: Maximum number of simultaneous faults, and the time between them.
 FAULTS_AT_ONCE_COUNT = 2
 CALM_SECONDS = (0.5, 3.0)
+#: How long a recovered cluster is left without faults if the Python clients have achieved too little. Each of the three programs
+#: must get the lock, and hold it for longer than its time to live.
+RECOVERED_SECONDS = 12.0
+_RECOVERY = "recovery"
 #: Maximum extension of a run in which some kinds of faults have not occurred yet. Upgrades get this time for each node.
 EXTRA_SECONDS = 60.0
 #: Maximum extension of a run in which the Python clients have achieved too little so far.
@@ -175,14 +179,33 @@ class Run:
         return self._has_upgrades and "upgrade" not in self._finished_kinds
 
     def _begin_one(self) -> None:
-        """Return faults in random order, each kind once before any is repeated, so that short runs contain all kinds."""
+        """Begin the next fault. Each kind occurs once before any is repeated, so that short runs contain all kinds."""
+        if _RECOVERY in self._active:
+            return
         if not self._deck:
             self._deck = self.stage.chance.sample(self._kinds, len(self._kinds))
+            if self._python_clients is not None and self._python_clients.missing():
+                self._deck.insert(0, _RECOVERY)
         kind = self._deck[-1]
         if kind not in self._active:
             self._deck.pop()
-            self._active[kind] = (FAULTS[kind](self.stage), 0.0)
+            fault = self._recover() if kind == _RECOVERY else FAULTS[kind](self.stage)
+            self._active[kind] = (fault, 0.0)
             self._go_on(kind)
+
+    def _recover(self) -> Fault:
+        """Wait until the faults have ended and each node has a leader, and then leave the cluster alone for a while.
+
+        A fault ends as soon as its nodes are started again. If they start slowly, the next fault hits them before they serve, so
+        the clients can go for minutes without the time that they need to renew a lock.
+        """
+        stage = self.stage
+        while self._active.keys() - {_RECOVERY, "upgrade"}:
+            yield 0.1
+        while not all(stage.leader_name([node]) for node in stage.free()):
+            yield 0.1
+        stage.say(f"recovered; no faults for {RECOVERED_SECONDS:g} s")
+        yield RECOVERED_SECONDS
 
     def _go_on(self, kind: str) -> None:
         fault = self._active[kind][0]
