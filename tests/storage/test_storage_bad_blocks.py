@@ -12,6 +12,7 @@ from hraft.storage.files import LocalFileSystem
 from hraft.storage.storage import Storage
 from tests.storage.storage_samples import CLUSTER, entries, entry, save, snapshot
 from tests.support.bad_blocks import BLOCK_BYTES, make_unreadable
+from tests.support.requirements import needs_posix
 
 NEWEST = snapshot(8, 1)
 LINES = [b"x" * BLOCK_BYTES] * 4
@@ -48,7 +49,7 @@ def test_a_start_sets_an_unreadable_snapshot_aside(storage, tmp_path, monkeypatc
     found = restarted(tmp_path)
     assert snapshot(4, 1) == found.snapshot
     assert entry(9, 1) == found.entries[-1]
-    assert f"{path} has an unreadable block" in found.notes[0]
+    assert f"{tmp_path}/snapshots/{path.name} has an unreadable block" in found.notes[0]
     assert Path(f"{path}.damaged").exists()
 
 
@@ -100,7 +101,10 @@ def test_a_snapshot_is_written_although_its_directory_was_just_deleted(storage, 
     assert storage.check_files() is None
 
 
+@needs_posix
 def test_a_snapshot_that_is_deleted_while_it_is_written_can_be_retried(storage, tmp_path):
+    """Windows refuses to delete a directory while one of its files is open."""
+
     def deleting_lines():
         shutil.rmtree(tmp_path / "snapshots")
         yield from LINES

@@ -35,7 +35,7 @@ def test_verify_reports_each_unreadable_file_that_stops_a_start_as_damage(made, 
     make_unreadable(monkeypatch, path)
     result = run("log", "verify", made.path)
     assert 1 == result.exit_code
-    assert f"damaged: {path} has an unreadable block" in result.stdout
+    assert f"damaged: {made.path}/{path.relative_to(made.path).as_posix()} has an unreadable block" in result.stdout
 
 
 def test_cat_fails_if_it_could_not_read_the_end_of_the_log(made, monkeypatch):
