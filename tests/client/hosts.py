@@ -24,6 +24,12 @@ NEEDS = [needs_nginx, *map(needs_library, ("celery", "gevent", "gunicorn", "pyda
 #: A renewal becomes due and times out within this time. After as much again, a lease without renewals has expired.
 STALL_SECONDS = 1.8
 TROUBLE = re.compile(r"Traceback|Fatal Python error|FATAL|exited with|was sent SIG(?!TERM)")
+#: A signal handler can interrupt the constructor of the standard library's SocketIO. Newer Pythons report that its finalizer
+#: then fails, which hraft cannot prevent.
+_HALF_BUILT_SOCKET_FILE = re.compile(
+    r"Exception ignored .*<socket\.SocketIO .*\n(?:(?:Traceback| ).*\n)*"
+    r"AttributeError: 'SocketIO' object has no attribute '_sock'\n"
+)
 
 
 class Trial:
@@ -40,7 +46,7 @@ class Trial:
         faults = {words[1] for words in notes if words[0] == "fault"}
         assert not faults, "\n".join(sorted(faults))
         for program in self.programs:
-            assert not TROUBLE.search(program.log()), program.log()
+            assert not TROUBLE.search(_HALF_BUILT_SOCKET_FILE.sub("", program.log())), program.log()
         for loop in self.loops:
             if loop.done():
                 loop.result()
@@ -163,14 +169,6 @@ def judge(cluster: ProcessCluster, host: str, *, has_proxy: bool, steps_count: i
     for (fence, _, ended_at), (next_fence, began_at, _) in pairwise(holds):
         assert fence < next_fence and ended_at <= began_at, f"the holders with the fences {fence} and {next_fence} overlap"
     return Counter(words[0] for words in notes)
-
-
-#: A signal handler can interrupt the constructor of the standard library's SocketIO. Newer Pythons report that its finalizer
-#: then fails, which hraft cannot prevent.
-_HALF_BUILT_SOCKET_FILE = re.compile(
-    r"Exception ignored .*<socket\.SocketIO .*\n(?:(?:Traceback| ).*\n)*"
-    r"AttributeError: 'SocketIO' object has no attribute '_sock'\n"
-)
 
 
 def run_case(cluster: ProcessCluster, url: str, case: str) -> None:
