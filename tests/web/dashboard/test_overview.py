@@ -142,7 +142,7 @@ def test_o22_a_lock_with_several_holders(cluster: ProcessCluster, browser: Any) 
     looker.picture("semaphore")
     looker.page.click("#lock-list button[aria-label*=web2]")
     looker.page.click("#question-yes")
-    looker.wait_for("#lock-list", "ada on web4")
+    looker.page.wait_for_selector("#lock-list button[aria-label*=web4]")  # Its name is already there while it waits.
     assert "web2" not in looker.page.inner_text("#lock-list")
     assert ([], []) == (looker.complaints, looker.foreign)
 
