@@ -39,6 +39,8 @@ def _answers(data: bytes) -> None:
         try:
             if name == "read_page":
                 read(data, 1.0)
+            elif name == "read_remaining_seconds":
+                read(data, b"a")
             elif name == "read_record":
                 read(encoding.read_object(data))
             else:

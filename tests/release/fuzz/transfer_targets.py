@@ -44,7 +44,7 @@ def _check_chunk(chunk, response):
     expect(size_bytes > 0 or chunk.offset == _TOTAL_BYTES, "an empty chunk stalls the transfer")
     expect(size_bytes <= SNAPSHOT_LARGE_CHUNK_BYTES, f"the follower made the leader read {size_bytes} bytes at once")
     # Every release accepts chunks of SNAPSHOT_CHUNK_BYTES.
-    expect(size_bytes <= max(SNAPSHOT_CHUNK_BYTES, response.chunk_bytes or 0), f"the follower would drop {size_bytes} bytes")
+    expect(size_bytes <= max(SNAPSHOT_CHUNK_BYTES, response.chunk_bytes), f"the follower would drop {size_bytes} bytes")
 
 
 def _samples() -> list[bytes]:
@@ -55,7 +55,7 @@ def _samples() -> list[bytes]:
             encode_message(SnapshotChunkResponse(_SNAPSHOT.term, _SNAPSHOT.index, offset, chunk_bytes=limit_bytes))
             for offset in offsets
         )
-        for limit_bytes in (None, 0, SNAPSHOT_CHUNK_BYTES + 1, SNAPSHOT_LARGE_CHUNK_BYTES, 2**63 - 1)
+        for limit_bytes in (0, SNAPSHOT_CHUNK_BYTES + 1, SNAPSHOT_LARGE_CHUNK_BYTES, 2**63 - 1)
     ]
 
 

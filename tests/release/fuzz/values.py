@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from hraft.client.transactions import AnyLease
 from hraft.raft.codec import new_entry
 from hraft.raft.types import Configuration, Entry, EntryKind
 
@@ -83,7 +84,7 @@ def _plain(kind: Any, random: Random) -> Any:
         return random.choice((0.0, 1.5, 1e300))
     if kind is timedelta:
         return timedelta(seconds=random.choice((1, 90)))
-    if kind is int:
+    if kind in (int, AnyLease):  # The id of a lease stands for the lease.
         return random.choice(_NUMBERS)
     if isinstance(kind, type) and issubclass(kind, Enum):
         return random.choice(list(kind))
