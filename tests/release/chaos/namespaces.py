@@ -108,7 +108,7 @@ class Namespaces:
         _run("ip", "-n", self._hub, "link", "set", wire, "master", "bridge", "up")
         _run("ip", "-n", space, "addr", "add", address + "/24", "dev", "eth0")
         _run("ip", "-n", space, "link", "set", "eth0", "up")
-        options = ("--insecure", "--haddr", f"{address}:{_HTTP_PORT}", "--raddr", f"{address}:{_RAFT_PORT}")
+        options = ("--haddr", f"{address}:{_HTTP_PORT}", "--raddr", f"{address}:{_RAFT_PORT}")
         return Place(options, ("ip", "netns", "exec", space), address, _HTTP_PORT)
 
     def apply(self, conditions: Conditions) -> None:
