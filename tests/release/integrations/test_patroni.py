@@ -134,6 +134,9 @@ class Servers:
                 return {each["name"]: (each["role"], each["state"], each.get("timeline", 0)) for each in found["members"]}
         return {}
 
+    def have_one_timeline(self) -> bool:
+        return len({timeline for _, _, timeline in self.members().values()}) == 1
+
     def primary(self, unlike: Server | None = None) -> Server:
         """Wait until one primary accepts writes and both other servers, except killed ones, replicate from it."""
 
@@ -193,6 +196,7 @@ def _walk(cluster: ProcessCluster, servers: Servers) -> None:
     assert second.sql("SELECT number FROM numbers") == "1"
 
     # PostgreSQL does not notice that the leader of the store is killed: same primary, same timeline, no failed write.
+    wait_until(servers.have_one_timeline, "the replicas report the timeline of the switchover", PATIENCE_SECONDS)
     before = servers.members()
     leader = cluster.leader()
     leader.kill()
