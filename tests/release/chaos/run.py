@@ -202,7 +202,8 @@ class Run:
         stage = self.stage
         while self._active.keys() - {_RECOVERY, "upgrade"}:
             yield 0.1
-        while not all(stage.leader_name([node]) for node in stage.free()):
+        while not all(stage.leader_name([node]) for node in stage.nodes):
+            stage.look_after(list(stage.nodes))
             yield 0.1
         stage.say(f"recovered; no faults for {RECOVERED_SECONDS:g} s")
         yield RECOVERED_SECONDS
