@@ -1,5 +1,6 @@
 """Which model of a union a mirror builds."""
 
+from datetime import timedelta
 from typing import Literal, TypeVar
 
 import msgspec
@@ -39,6 +40,15 @@ class StructSettings(msgspec.Struct):
     storage: DiskStruct[int] | BucketStruct = BucketStruct("mine")
 
 
+class Remote(BaseModel):
+    port: int = Field(1, validation_alias=AliasPath("server", "port"))
+    timeout: timedelta = Field(timedelta(0), validation_alias=AliasPath("server", "timeout"))
+
+
+class Local(BaseModel):
+    path: str = "/"
+
+
 def reader_of(annotation, default):
     return SettingsReader(create_model("Settings", storage=(annotation, default)), "")
 
@@ -66,6 +76,24 @@ def test_an_alias_path_is_read_in_a_union_without_a_tag():
     remote = create_model("Remote", host=(str, Field("default", validation_alias=AliasPath("server", "host"))))
     local = create_model("Local", path=(str, ...))
     assert "a" == reader_of(local | remote, ...).read({"storage/server/host": b"a"}, []).storage.host
+
+
+def test_a_duration_at_an_alias_path_does_not_select_the_other_model():
+    settings = reader_of(Remote | Local, ...).read({"storage/server/timeout": b"30"}, [])
+    assert Remote(server={"timeout": 30}) == settings.storage
+
+
+@pytest.mark.parametrize("keys", [{"storage/server/port": b"many"}, {"storage": b'{"server": {"port": "many"}}'}])
+def test_a_wrong_value_at_an_alias_path_does_not_select_the_other_model(keys):
+    error = reader_of(Remote | Local, ...).read(keys, [])
+    assert isinstance(error, InvalidSettings)
+    assert tuple(keys) == error.keys
+
+
+def test_an_alias_path_is_not_dropped_if_the_chosen_model_keeps_its_whole_table():
+    with_table = create_model("WithTable", server=(dict[str, str], ...))
+    settings = reader_of(Remote | with_table, ...).read({"storage/server/port": b"many"}, [])
+    assert {"port": "many"} == settings.storage.server
 
 
 def test_an_extra_value_is_logged_if_only_the_other_model_would_keep_it():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Union
 
 from hraft.client.mirrors.settings.documents import Document, Values
@@ -63,9 +63,21 @@ def dropped_keys(document: Document) -> list[Mismatch]:
             continue
         if is_model(chosen) and pydantic_config(chosen).get("extra") != "allow":
             kept = {name for field in fields_of(chosen) for name in field.names}
-            dropped |= {folder + name for name in content if name in table.slots and name not in kept}
+            other_names = set(_names_except(kept, content, table))
+            dropped |= {folder + name for name in other_names if name in table.slots}
             if table.has_extras:
-                document.unknown |= {folder + name for name in content if name not in table.slots}
+                document.unknown |= {folder + name for name in other_names if name not in table.slots}
     # A duration in a dropped table may be the cause. Its error lets the next attempt parse it.
     durations = [key for key in document.unparsed if any(folder[:-1] in dropped for folder in folders_of(key))]
     return [Mismatch(key, _IS_DROPPED) for key in sorted(dropped.union(durations))]
+
+
+def _names_except(kept: Collection[str], content: Mapping[str, object], table: Table, path: str = "") -> Iterator[str]:
+    """Yield the names in `content` that are not `kept`. An `AliasPath` leads into nested dicts, and its name has slashes."""
+    for name, value in content.items():
+        if path + name in kept:
+            continue
+        if isinstance(value, dict) and f"{path}{name}/" in table.path_folders:
+            yield from _names_except(kept, value, table, f"{path}{name}/")
+        else:
+            yield path + name
