@@ -48,7 +48,7 @@ class _FileTable(NamedTuple):
 
     @property
     def is_ordered_dict(self) -> bool:
-        return self.reading is not None and is_class(self.reading.kinds[0], OrderedDict)
+        return self.reading is not None and any(is_class(kind, OrderedDict) for kind in self.reading.kinds)
 
     @property
     def loses_types(self) -> bool:
@@ -69,10 +69,13 @@ class _FileTable(NamedTuple):
             return False
         return any(isinstance(value.in_file, bool) for value in self.values.values())
 
-    @property
-    def is_in_byte_order(self) -> bool:
-        names = [value.path[len(self.path)].encode() for value in self.values.values()]
-        return names == sorted(names) and not self.is_split
+    def keeps_order(self, prefix: bytes, stored_keys: Collection[bytes]) -> bool:
+        """Return whether the entries are in the byte order of their keys, in which `eu-west/host` comes before `eu/host`."""
+        starts = []
+        for value in self.values.values():
+            key = prefix + "/".join(value.path[: len(self.path) + 1]).encode()
+            starts.append(key if key in stored_keys else key + b"/")
+        return starts == sorted(starts) and not self.is_split
 
 
 def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, convert: _Convert, warn: Warn) -> dict[bytes, bytes]:
@@ -92,8 +95,9 @@ def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, convert: _Co
         elif not table.has_nested_model:
             undecided.append(table.path)
     whole += _tables_that_differ(with_tables_at(values, prefix, whole), prefix, undecided, convert)
-    _warn_of_order(tables, set(whole), prefix, warn)
-    return with_tables_at(values, prefix, whole)
+    to_store = with_tables_at(values, prefix, whole)
+    _warn_of_order(tables, set(whole), prefix, to_store, warn)
+    return to_store
 
 
 def _tables_of_file(values: Mapping[bytes, bytes], prefix: bytes, document: Document) -> Iterator[_FileTable]:
@@ -104,7 +108,8 @@ def _tables_of_file(values: Mapping[bytes, bytes], prefix: bytes, document: Docu
         if isinstance(value, Typed):
             for length in range(1, len(value.path)):
                 members.setdefault(value.path[:length], {})[key] = value
-    models = {folder for folder, table in document.tables.items() if table.slots}
+    # A union of a model and a mapping has fields, too, but its other entries belong to the mapping.
+    models = {folder for folder, table in document.tables.items() if table.slots and table.rest in (None, EXTRA)}
     around_models = {outer for folder in models for outer in folders_of(folder)}
 
     for path, inner in members.items():
@@ -171,11 +176,13 @@ def _warn_of_infinities(table: _FileTable, warn: Warn) -> None:
         warn(f"JSON has no inf and nan, so these values are stored as strings: {listed(numbers)}")
 
 
-def _warn_of_order(tables: list[_FileTable], whole: Collection[_Path], prefix: bytes, warn: Warn) -> None:
+def _warn_of_order(
+    tables: list[_FileTable], whole: Collection[_Path], prefix: bytes, keys: Collection[bytes], warn: Warn
+) -> None:
     reordered = {}
     for table in tables:
         is_in_json = any(table.path[:length] in whole for length in range(1, len(table.path) + 1))
-        if not is_in_json and not table.is_in_byte_order:
+        if not is_in_json and not table.keeps_order(prefix, keys):
             reordered[prefix + "/".join(table.path).encode()] = b""
     if reordered:
         advice = "if the order matters, declare the field as an OrderedDict"

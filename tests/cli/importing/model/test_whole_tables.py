@@ -42,6 +42,7 @@ TABLES = {
     "typed booleans": (dict[str, bool], {"b": False}, ["a/b"]),
     "an OrderedDict": (OrderedDict[str, str], UNSORTED, ["a"]),
     "an OrderedDict in byte order": (OrderedDict[str, str], SORTED, ["a"]),
+    "an OrderedDict or a model": (Db | OrderedDict[str, int], {"b": 1, "a": 2}, ["a"]),
     "a validator that depends on the order": (OnlyFirst, UNSORTED, ["a"]),
     "a validator that makes a list": (Pairs, UNSORTED, ["a"]),
     "a validator that depends on the types": (dict[str, Days], {"logs": 30}, ["a"]),
@@ -58,11 +59,20 @@ def test_a_mirror_gets_the_table_of_the_file(store, annotation, table, keys):
     assert model(a=table) == store.new_value(model)
 
 
-@pytest.mark.parametrize("annotation", [dict[str, str], Secret[dict[str, str]], Any])
+@pytest.mark.parametrize("annotation", [dict[str, str], Secret[dict[str, str]], Any, dict[str, str] | Db])
 def test_a_table_that_loses_its_order_keeps_its_keys_and_gets_a_warning(store, annotation):
     [warning] = imports(store, with_a(annotation), UNSORTED).warnings
     assert "byte order: 'p/a'; if the order matters, declare the field as an OrderedDict" in warning
     assert ["a/default", "a/vip"] == list(store.keys())
+
+
+@pytest.mark.parametrize("names", [["eu", "eu-west"], ["eu-west", "eu"]])
+@pytest.mark.parametrize("entry", [{"host": "b"}, {}])
+def test_the_warning_follows_the_order_of_the_keys_in_which_a_slash_comes_after_a_hyphen(store, names, entry):
+    model = with_a(dict[str, Db])
+    outcome = imports(store, model, dict.fromkeys(names, entry))
+    has_lost_order = names != list(store.new_value(model).a)
+    assert has_lost_order == ("byte order: 'p/a'" in outcome.messages)
 
 
 def test_an_ordered_dict_replaces_its_separate_keys_and_follows_the_file(store):
