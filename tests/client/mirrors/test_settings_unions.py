@@ -96,6 +96,13 @@ def test_an_alias_path_is_not_dropped_if_the_chosen_model_keeps_its_whole_table(
     assert {"port": "many"} == settings.storage.server
 
 
+def test_a_table_is_not_dropped_for_a_model_with_an_alias_path_into_it():
+    server = create_model("Server", wait=(timedelta, timedelta(0)), size=(int, 1))
+    reader = reader_of(Remote | create_model("WithTable", server=(server, server())), ...)
+    assert server(wait=30) == reader.read({"storage/server/wait": b"30"}, []).storage.server
+    assert ("storage/server/size",) == reader.read({"storage/server/size": b"many"}, []).keys
+
+
 def test_an_extra_value_is_logged_if_only_the_other_model_would_keep_it():
     with_extras = create_model("WithExtras", __config__={"extra": "allow"}, size=(int, ...))
     reader = reader_of(with_extras | create_model("Plain", path=(str, "/")), ...)

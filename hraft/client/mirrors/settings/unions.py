@@ -63,10 +63,11 @@ def dropped_keys(document: Document) -> list[Mismatch]:
             continue
         if is_model(chosen) and pydantic_config(chosen).get("extra") != "allow":
             kept = {name for field in fields_of(chosen) for name in field.names}
-            other_names = set(_names_except(kept, content, table))
-            dropped |= {folder + name for name in other_names if name in table.slots}
-            if table.has_extras:
-                document.unknown |= {folder + name for name in other_names if name not in table.slots}
+            for name in _names_except(kept, content, table):
+                if any(path[:-1] in table.slots for path in folders_of(f"{name}/")):
+                    dropped.add(folder + name)
+                elif table.has_extras:
+                    document.unknown.add(folder + name)
     # A duration in a dropped table may be the cause. Its error lets the next attempt parse it.
     durations = [key for key in document.unparsed if any(folder[:-1] in dropped for folder in folders_of(key))]
     return [Mismatch(key, _IS_DROPPED) for key in sorted(dropped.union(durations))]
