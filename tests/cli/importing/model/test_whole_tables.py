@@ -75,6 +75,26 @@ def test_the_warning_follows_the_order_of_the_keys_in_which_a_slash_comes_after_
     assert has_lost_order == ("byte order: 'p/a'" in outcome.messages)
 
 
+#: An annotation of the entries, a format, and a file that sets the entries `{0}` and `{1}` with separate keys.
+FLAT_FILES = [
+    (str, "env", "A__{0}=1\nA__{1}=2"),
+    (Db, "env", "A__{0}__OPTIONS={{}}\nA__{0}__HOST=1\nA__{1}__HOST=2"),
+    (str, "csv", "key,value\na/{0},1\na/{1},2"),
+    (str, "json", '{{"a/{0}": "1", "a/{1}": "2"}}'),
+]
+
+
+@pytest.mark.parametrize(("entry", "kind", "text"), FLAT_FILES)
+def test_separate_keys_for_an_ordered_dict_are_refused_unless_they_keep_their_order(store, entry, kind, text):
+    model = with_a(OrderedDict[str, entry])
+    outcome = store.imports(text.format("vip", "default"), kind, *WITH_MODEL, model=model)
+    assert "'p/a': its entries would lose their order" in outcome.errors[0]
+    assert {} == store.keys()
+
+    assert "" == store.imports(text.format("default", "vip"), kind, *WITH_MODEL, model=model).messages
+    assert ["default", "vip"] == list(store.new_value(model).a)
+
+
 def test_an_ordered_dict_replaces_its_separate_keys_and_follows_the_file(store):
     model = with_a(OrderedDict[str, str])
     store.put("a/vip", "old")
