@@ -7,16 +7,16 @@ another value from separate keys, for example because a validator depends on the
 from __future__ import annotations
 
 import re
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
 from hraft.cli.importing.json_tables import with_tables_at
+from hraft.cli.importing.model.changed_order import is_ordered_dict
 from hraft.cli.importing.other_folders import text_of
 from hraft.cli.store.key_files.entries import Warn
 from hraft.cli.store.key_files.nested import NonString, String, Typed, listed
 from hraft.client.mirrors.settings.documents import Document, looks_typed
-from hraft.client.mirrors.settings.models import is_class
 from hraft.client.mirrors.settings.paths import folders_of
 from hraft.client.mirrors.settings.reader import Conversion
 from hraft.client.mirrors.settings.shapes import EXTRA, Shape, Table
@@ -48,7 +48,7 @@ class _FileTable(NamedTuple):
 
     @property
     def is_ordered_dict(self) -> bool:
-        return self.reading is not None and _is_ordered_dict(self.reading)
+        return self.reading is not None and is_ordered_dict(self.reading)
 
     @property
     def loses_types(self) -> bool:
@@ -98,27 +98,6 @@ def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, convert: _Co
     to_store = with_tables_at(values, prefix, whole)
     _warn_of_order(tables, set(whole), prefix, to_store, warn)
     return to_store
-
-
-def reordered_dicts(names: Collection[str], document: Document) -> list[str]:
-    """Return the `OrderedDict` fields whose entries have separate keys, and are not in byte order among the file's `names`."""
-    members: dict[str, list[str]] = {}
-    for name in names:
-        for folder in folders_of(name):
-            if folder in document.tables and _is_ordered_dict(document.tables[folder]):
-                members.setdefault(folder, []).append(name.removeprefix(folder))
-    reordered = []
-    for folder, keys in members.items():
-        rest = document.tables[folder].rest
-        # The keys of one nested table can have any order among themselves.
-        entries = {key: key.partition("/")[0] if rest and rest.tables else key for key in keys}
-        if list(dict.fromkeys(entries.values())) != list(dict.fromkeys(entries[key] for key in sorted(keys))):
-            reordered.append(folder.removesuffix("/"))
-    return reordered
-
-
-def _is_ordered_dict(table: Table) -> bool:
-    return any(is_class(kind, OrderedDict) for kind in table.kinds)
 
 
 def _tables_of_file(values: Mapping[bytes, bytes], prefix: bytes, document: Document) -> Iterator[_FileTable]:

@@ -95,6 +95,31 @@ def test_separate_keys_for_an_ordered_dict_are_refused_unless_they_keep_their_or
     assert ["default", "vip"] == list(store.new_value(model).a)
 
 
+def first_name(table):
+    return next(iter(table))
+
+
+#: An annotation whose table cannot be stored as JSON, and a value for its entries.
+NEVER_WHOLE = [(Any, "b"), (dict[str, Db], {"host": "b"}), (dict[str, Db], {"options": {"b": 1}})]
+
+
+@pytest.mark.parametrize(("annotation", "entry"), NEVER_WHOLE)
+def test_a_table_with_separate_keys_is_refused_if_its_order_changes_the_result_of_a_validator(store, annotation, entry):
+    model = create_model("Settings", a=(Annotated[annotation, AfterValidator(first_name)], ...), other=(dict[str, str], ...))
+    other_entry = {"host": "c"} if isinstance(entry, dict) else "c"
+    outcome = store.imports(
+        json.dumps({"other": UNSORTED, "a": {"vip": entry, "default": other_entry}}), "json", *WITH_MODEL, model=model
+    )
+    assert "'p/a': its entries would lose their order" in outcome.errors[0]
+    assert "1 wrong" in outcome.errors[1]
+
+    outcome = store.imports(
+        json.dumps({"other": UNSORTED, "a": {"default": entry, "vip": other_entry}}), "json", *WITH_MODEL, model=model
+    )
+    assert [] == outcome.errors
+    assert "default" == store.new_value(model).a
+
+
 def test_an_ordered_dict_replaces_its_separate_keys_and_follows_the_file(store):
     model = with_a(OrderedDict[str, str])
     store.put("a/vip", "old")
