@@ -7,16 +7,16 @@ another value from separate keys, for example because a validator depends on the
 from __future__ import annotations
 
 import re
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
 from hraft.cli.importing.json_tables import with_tables_at
-from hraft.cli.importing.model.changed_order import is_ordered_dict
 from hraft.cli.importing.other_folders import text_of
 from hraft.cli.store.key_files.entries import Warn
 from hraft.cli.store.key_files.nested import NonString, String, Typed, listed
 from hraft.client.mirrors.settings.documents import Document, looks_typed
+from hraft.client.mirrors.settings.models import is_class
 from hraft.client.mirrors.settings.paths import folders_of
 from hraft.client.mirrors.settings.reader import Conversion
 from hraft.client.mirrors.settings.shapes import EXTRA, Shape, Table
@@ -48,7 +48,7 @@ class _FileTable(NamedTuple):
 
     @property
     def is_ordered_dict(self) -> bool:
-        return self.reading is not None and is_ordered_dict(self.reading)
+        return self.reading is not None and any(is_class(kind, OrderedDict) for kind in self.reading.kinds)
 
     @property
     def loses_types(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -19,6 +20,8 @@ _DEPTH = 12
 def differences(one: Any, other: Any, path: Path = ()) -> set[Path]:
     """Return the paths at which two values differ. Objects are compared by their attributes, because many have no `__eq__`."""
     if type(one) is not type(other):  # `==` would take 7 for 7.0, and 1 for True.
+        return {path}
+    if isinstance(one, OrderedDict) and one.keys() == other.keys() and list(one) != list(other):
         return {path}
     is_equal = False
     with suppress(Exception):  # The `__eq__` of an application's class may raise.

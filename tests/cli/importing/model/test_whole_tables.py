@@ -120,6 +120,45 @@ def test_a_table_with_separate_keys_is_refused_if_its_order_changes_the_result_o
     assert "default" == store.new_value(model).a
 
 
+class Backend(BaseModel):
+    labels: dict[str, str] = {}
+
+
+def test_the_table_whose_order_matters_is_found_among_many_others(store):
+    model = create_model("Settings", many=(dict[str, Backend], ...), a=(Annotated[Any, AfterValidator(first_name)], ...))
+    many = {f"backend{number}": {"labels": UNSORTED} for number in range(250)}
+    outcome = store.imports(json.dumps({"many": many, "a": UNSORTED}), "json", *WITH_MODEL, model=model)
+    assert "'p/a': its entries would lose their order" in outcome.errors[0]
+
+
+def test_an_inner_table_is_not_blamed_for_the_order_of_the_outer_one(store):
+    model = with_a(Annotated[dict[str, Backend], AfterValidator(first_name)])
+    store.put("a/first/labels/vip", "a")
+    assert [] == imports(store, model, {"second": {"labels": UNSORTED}}).errors
+
+
+def test_separate_keys_can_override_the_entries_of_an_ordered_dict_that_is_stored_as_json(store):
+    model = with_a(OrderedDict[str, str])
+    imports(store, model, UNSORTED)
+    assert "" == store.imports("A__VIP=c\nA__DEFAULT=d", "env", *WITH_MODEL, model=model).messages
+    assert OrderedDict(vip="c", default="d") == store.new_value(model).a
+
+
+@pytest.mark.parametrize("annotation", [OrderedDict[str, str], Db])
+def test_a_line_with_json_is_refused_if_a_stored_key_would_override_its_entry_with_another_value(store, annotation):
+    model = with_a(annotation)
+    store.put("a/host", "old")
+    assert "" == store.imports("""A='{"host": "old"}'""", "env", *WITH_MODEL, model=model).messages
+
+    line = """A='{"host": "new"}'"""
+    assert (
+        "'p/a/host': it overrides an entry of the file's JSON" in store.imports(line, "env", *WITH_MODEL, model=model).errors[0]
+    )
+
+    store.imports(line, "env", *WITH_MODEL, "--prune", model=model)
+    assert model(a={"host": "new"}) == store.new_value(model)
+
+
 def test_an_ordered_dict_replaces_its_separate_keys_and_follows_the_file(store):
     model = with_a(OrderedDict[str, str])
     store.put("a/vip", "old")
