@@ -1,6 +1,7 @@
 """Which model of a union a mirror builds."""
 
 from datetime import timedelta
+from decimal import Decimal
 from typing import Literal, TypeVar
 
 import msgspec
@@ -108,3 +109,30 @@ def test_an_extra_value_is_logged_if_only_the_other_model_would_keep_it():
     reader = reader_of(with_extras | create_model("Plain", path=(str, "/")), ...)
     assert "a" == reader.read({"storage/path": b"a", "storage/typo": b"b"}, []).storage.path
     assert "ignores 'storage/typo'" in reader.warnings[0]
+
+
+def holding(annotation):
+    return create_model("Holder", db=(annotation, ...))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "folder"),
+    [(Local | dict[str, int], "storage/"), (holding(Local) | holding(dict[str, int]), "storage/db/")],
+)
+def test_an_unknown_key_is_logged_if_only_the_mapping_of_a_union_would_keep_it(annotation, folder):
+    reader = reader_of(annotation, ...)
+    assert "path='a'" in repr(reader.read({f"{folder}path": b"a", f"{folder}typo": b"b"}, []))
+    assert f"ignores '{folder}typo'" in reader.warnings[0]
+
+
+def test_a_duration_in_a_mapping_does_not_select_the_model_beside_it():
+    reader = reader_of(Local | dict[str, timedelta], ...)
+    assert {"logs": timedelta(minutes=5)} == reader.read({"storage/logs": b"5m"}, []).storage
+    assert [] == reader.warnings
+
+
+def test_the_entries_of_a_mapping_are_not_logged_if_the_model_around_it_is_chosen():
+    with_model = create_model("WithModel", db=(Local, ...), needed=(int, ...))
+    reader = reader_of(with_model | holding(dict[str, Decimal]), ...)
+    assert {"a": Decimal(1)} == reader.read({"storage/db/a": b"1"}, []).storage.db
+    assert [] == reader.warnings

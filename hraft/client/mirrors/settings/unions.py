@@ -7,7 +7,7 @@ from typing import Any, Union
 
 from hraft.client.mirrors.settings.documents import Document, Values
 from hraft.client.mirrors.settings.libraries import by_pydantic
-from hraft.client.mirrors.settings.models import MISSING, class_of, fields_of, is_model, pydantic_config
+from hraft.client.mirrors.settings.models import MISSING, class_of, fields_of, has_fields, is_model, pydantic_config
 from hraft.client.mirrors.settings.paths import folders_of
 from hraft.client.mirrors.settings.shapes import Shape, Table
 from hraft.client.mirrors.settings.validation_errors import Mismatch
@@ -53,24 +53,36 @@ def _has_tag_of(member: Table, values: Values, given: Mapping[str, object]) -> b
 def dropped_keys(document: Document) -> list[Mismatch]:
     """Return the errors that pydantic hides: if a model of a union rejects a value, it takes a model without that field.
 
-    An extra value counts as unknown if the chosen model doesn't allow extra values, although another model of the union does.
+    A key counts as unknown if the chosen model ignores it, and the union only has room for it in a mapping or as an extra value.
     """
     dropped = set()
+    ignored = set()
     for folder, shape, table, content in document.unions:
-        try:
-            chosen: Any = type(by_pydantic(Union[tuple(shape.tables)], content))  # noqa: UP007
-        except Exception:  # The union may be valid only with a validator or the environment of an outer model.
+        chosen = _chosen_type(shape.tables, content)
+        if not is_model(chosen) or pydantic_config(chosen).get("extra") == "allow":
             continue
-        if is_model(chosen) and pydantic_config(chosen).get("extra") != "allow":
-            kept = {name for field in fields_of(chosen) for name in field.names}
-            for name in _names_except(kept, content, table):
-                if any(path[:-1] in table.slots for path in folders_of(f"{name}/")):
-                    dropped.add(folder + name)
-                elif table.has_extras:
-                    document.unknown.add(folder + name)
-    # A duration in a dropped table may be the cause. Its error lets the next attempt parse it.
-    durations = [key for key in document.unparsed if any(folder[:-1] in dropped for folder in folders_of(key))]
+        # If the types come from the fields of several outer models, pydantic may have chosen the one with the mapping.
+        mappings = [kind for kind in shape.tables if not has_fields(kind)]
+        may_be_mapping = len(shape.annotations) > 1 and bool(mappings) and _chosen_type(mappings, content) is not None
+        kept = {name for field in fields_of(chosen) for name in field.names}
+        for name in _names_except(kept, content, table):
+            if any(path[:-1] in table.slots for path in folders_of(f"{name}/")):
+                dropped.add(folder + name)
+            elif table.rest is not None and not may_be_mapping:
+                ignored.add(folder + name)
+    document.unknown |= ignored
+    # A duration may be the cause. Its error lets the next attempt parse it.
+    unused = dropped | ignored
+    durations = [key for key in document.unparsed if any(path[:-1] in unused for path in folders_of(f"{key}/"))]
     return [Mismatch(key, _IS_DROPPED) for key in sorted(dropped.union(durations))]
+
+
+def _chosen_type(kinds: list[Any], content: object) -> Any:
+    """Return the type that pydantic chooses for `content`, or None if all of `kinds` reject it."""
+    try:
+        return type(by_pydantic(Union[tuple(kinds)], content))  # noqa: UP007
+    except Exception:  # The union may be valid only with a validator or the environment of an outer model.
+        return None
 
 
 def _names_except(kept: Collection[str], content: Mapping[str, object], table: Table, path: str = "") -> Iterator[str]:

@@ -42,7 +42,7 @@ TABLES = {
     "typed booleans": (dict[str, bool], {"b": False}, ["a/b"]),
     "an OrderedDict": (OrderedDict[str, str], UNSORTED, ["a"]),
     "an OrderedDict in byte order": (OrderedDict[str, str], SORTED, ["a"]),
-    "an OrderedDict or a model": (Db | OrderedDict[str, int], {"b": 1, "a": 2}, ["a"]),
+    "an OrderedDict or a model": (create_model("Remote", host=(str, ...)) | OrderedDict[str, int], {"b": 1, "a": 2}, ["a"]),
     "a validator that depends on the order": (OnlyFirst, UNSORTED, ["a"]),
     "a validator that makes a list": (Pairs, UNSORTED, ["a"]),
     "a validator that depends on the types": (dict[str, Days], {"logs": 30}, ["a"]),
