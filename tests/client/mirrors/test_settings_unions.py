@@ -2,11 +2,11 @@
 
 from datetime import timedelta
 from decimal import Decimal
-from typing import Literal, TypeVar
+from typing import Annotated, Literal, TypeVar
 
 import msgspec
 import pytest
-from pydantic import AliasPath, BaseModel, Field, create_model
+from pydantic import AfterValidator, AliasPath, BaseModel, Field, create_model
 
 from hraft import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
@@ -136,3 +136,29 @@ def test_the_entries_of_a_mapping_are_not_logged_if_the_model_around_it_is_chose
     reader = reader_of(with_model | holding(dict[str, Decimal]), ...)
     assert {"a": Decimal(1)} == reader.read({"storage/db/a": b"1"}, []).storage.db
     assert [] == reader.warnings
+
+
+def test_an_extra_value_is_logged_if_the_model_around_it_rules_out_the_model_that_would_keep_it():
+    with_extras = create_model("WithExtras", __config__={"extra": "allow"}, path=(str, "/"))
+    unfit = create_model("Unfit", db=(with_extras, ...), needed=(int, ...))
+    reader = reader_of(unfit | holding(Local), ...)
+    assert Local(path="a") == reader.read({"storage/db/path": b"a", "storage/db/typo": b"b"}, []).storage.db
+    assert "ignores 'storage/db/typo'" in reader.warnings[0]
+
+
+def test_a_key_is_refused_if_the_model_around_it_rules_out_the_model_that_would_keep_it():
+    unfit = create_model("Unfit", db=(Bucket, ...), needed=(int, ...))
+    error = reader_of(unfit | holding(Local), ...).read({"storage/db/name": b"a"}, [])
+    assert isinstance(error, InvalidSettings)
+
+
+def test_a_validator_can_reorder_a_list_of_unions():
+    first, second = holding(Local), holding(Bucket)
+    reader = reader_of(Annotated[list[first | second], AfterValidator(lambda items: items[::-1])], ...)
+    settings = reader.read({"storage": b'[{"db": {"path": "a"}}, {"db": {"name": "b"}}]'}, [])
+    assert [second(db=Bucket(name="b")), first(db=Local(path="a"))] == settings.storage
+
+
+def test_a_validator_can_convert_one_model_of_a_union_into_the_other():
+    upgraded = AfterValidator(lambda old: Bucket(name=old.path) if isinstance(old, Local) else old)
+    assert Bucket(name="a") == reader_of(Annotated[Local | Bucket, upgraded], ...).read({"storage/path": b"a"}, []).storage

@@ -31,7 +31,7 @@ def differences(one: Any, other: Any, path: Path = ()) -> set[Path]:
     may_hold_models = isinstance(one, dict | list) or is_model(type(one))
     if is_equal and not may_hold_models:
         return set()
-    mine, theirs = _parts(one), _parts(other)
+    mine, theirs = parts_of(one), parts_of(other)
     if not mine or len(path) > _DEPTH:
         return set() if is_equal else {path}
     paths = set()
@@ -40,7 +40,7 @@ def differences(one: Any, other: Any, path: Path = ()) -> set[Path]:
     return paths
 
 
-def _parts(value: Any) -> Mapping[Any, object]:
+def parts_of(value: Any) -> Mapping[Any, object]:
     """Return the entries, items or attributes of a value."""
     if isinstance(value, Mapping):
         return value

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Union
 
+from hraft.client.mirrors.settings.differences import parts_of
 from hraft.client.mirrors.settings.documents import Document, Values
 from hraft.client.mirrors.settings.libraries import by_pydantic
-from hraft.client.mirrors.settings.models import MISSING, class_of, fields_of, has_fields, is_model, pydantic_config
+from hraft.client.mirrors.settings.models import MISSING, class_of, fields_of, is_model, pydantic_config
 from hraft.client.mirrors.settings.paths import folders_of
 from hraft.client.mirrors.settings.shapes import Shape, Table
 from hraft.client.mirrors.settings.validation_errors import Mismatch
@@ -50,25 +51,25 @@ def _has_tag_of(member: Table, values: Values, given: Mapping[str, object]) -> b
     return bool(matches) and all(matches)
 
 
-def dropped_keys(document: Document) -> list[Mismatch]:
+def dropped_keys(document: Document, instance: object) -> list[Mismatch]:
     """Return the errors that pydantic hides: if a model of a union rejects a value, it takes a model without that field.
 
     A key counts as unknown if the chosen model ignores it, and the union only has room for it in a mapping or as an extra value.
     """
+    if not document.unions:
+        return []
+    results = dict(_results(document.content, instance))
     dropped = set()
     ignored = set()
     for folder, shape, table, content in document.unions:
-        chosen = _chosen_type(shape.tables, content)
+        chosen = _chosen_type(shape, content, results.get(id(content)))
         if not is_model(chosen) or pydantic_config(chosen).get("extra") == "allow":
             continue
-        # If the types come from the fields of several outer models, pydantic may have chosen the one with the mapping.
-        mappings = [kind for kind in shape.tables if not has_fields(kind)]
-        may_be_mapping = len(shape.annotations) > 1 and bool(mappings) and _chosen_type(mappings, content) is not None
         kept = {name for field in fields_of(chosen) for name in field.names}
         for name in _names_except(kept, content, table):
             if any(path[:-1] in table.slots for path in folders_of(f"{name}/")):
                 dropped.add(folder + name)
-            elif table.rest is not None and not may_be_mapping:
+            elif table.rest is not None:
                 ignored.add(folder + name)
     document.unknown |= ignored
     # A duration may be the cause. Its error lets the next attempt parse it.
@@ -77,10 +78,30 @@ def dropped_keys(document: Document) -> list[Mismatch]:
     return [Mismatch(key, _IS_DROPPED) for key in sorted(dropped.union(durations))]
 
 
-def _chosen_type(kinds: list[Any], content: object) -> Any:
-    """Return the type that pydantic chooses for `content`, or None if all of `kinds` reject it."""
+def _results(part: object, value: object) -> Iterator[tuple[int, object]]:
+    """Walk through a document and its instance together. Yield the id of each dict, and the value that it has become.
+
+    Lists are left out, because a validator may have sorted or filtered them.
+    """
+    if not isinstance(part, dict):
+        return
+    yield id(part), value
+    kind: Any = type(value)
+    inner_values = parts_of(value)
+    if is_model(kind):
+        inner_values = {name: inner_values.get(field.attribute) for field in fields_of(kind) for name in field.names}
+    for name, inner_part in part.items():
+        yield from _results(inner_part, inner_values.get(name))
+
+
+def _chosen_type(shape: Shape, content: object, result: object) -> Any:
+    """Return the member of a union that pydantic has chosen for `content`, or None if that is unknown."""
+    # If the members come from the fields of several outer models, the choice among those models has decided.
+    if len(shape.annotations) > 1 and type(result) in map(class_of, shape.tables):
+        return type(result)
+    # Otherwise, let pydantic choose again, because a validator may have converted its choice into another member.
     try:
-        return type(by_pydantic(Union[tuple(kinds)], content))  # noqa: UP007
+        return type(by_pydantic(Union[tuple(shape.tables)], content))  # noqa: UP007
     except Exception:  # The union may be valid only with a validator or the environment of an outer model.
         return None
 
