@@ -94,9 +94,17 @@ def test_only_prune_deletes_entries_that_the_file_lacks(node):
     assert {"p/options": TABLE} == node.values("p/")
 
 
-def test_a_key_that_hides_an_entry_stays_with_a_warning(node):
+def test_a_file_is_refused_if_a_stored_key_would_override_an_entry_of_its_table(node):
     node.set({"p/options/tls": "off"})
-    assert "'p/options/tls' stays in the store" in node.imports(FILE, *WITH_MODEL)[0].stderr
+    result, _ = node.imports(FILE, *WITH_MODEL)
+    assert 2 == result.exit_code
+    assert "'p/options/tls': it overrides an entry of the file's JSON" in result.stderr
+    assert {"p/options/tls": "off"} == node.values("p/")
+
+
+def test_a_key_that_overrides_an_entry_until_it_expires_stays_with_a_warning(node):
+    node.change("PUT", "/v1/kv/p/options/tls?lease=12", b"off")
+    assert "'p/options/tls' overrides an entry of the file's JSON until it expires" in node.imports(FILE, *WITH_MODEL)[0].stderr
     assert {"p/options": TABLE, "p/options/tls": "off"} == node.values("p/")
 
 
