@@ -160,12 +160,12 @@ def judge(cluster: ProcessCluster, host: str, *, has_proxy: bool, steps_count: i
             node.send_signal(signal.SIGCONT)
             trial.wait_for("step", 20, after=time.monotonic() + STALL_SECONDS)
             trial.wait_for("step", steps_count)
+            trial.wait_for("held")  # On a slow machine, the time limits need more steps to grow long enough for a lock.
             trial.rest()
             with BlockingClient(node.http_address) as client:
                 wait_until(lambda: not client.count("shared/"), "the lock is free, since no block runs")
         notes = trial.notes()
     holds = sorted(words[1:] for words in notes if words[0] == "held")
-    assert holds, "nobody has got the lock"
     for (fence, _, ended_at), (next_fence, began_at, _) in pairwise(holds):
         assert fence < next_fence and ended_at <= began_at, f"the holders with the fences {fence} and {next_fence} overlap"
     return Counter(words[0] for words in notes)
