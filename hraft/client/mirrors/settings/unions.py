@@ -16,23 +16,25 @@ from hraft.client.mirrors.settings.validation_errors import Mismatch
 _IS_DROPPED = "pydantic would choose a model of the union that has no such field; correct the values, or add a tag"
 
 
-def choose_member(shape: Shape, values: Values, given: dict[str, object], default: object) -> tuple[Table, dict[str, object]]:
+def choose_member(
+    shape: Shape, values: Values, given: dict[str, object], environment: dict[str, object], default: object
+) -> tuple[Table, dict[str, object]]:
     """Return the table that describes a folder, and the JSON (`given`) that applies to it.
 
     In a union, this is the model that the tag or the default instance names. Otherwise it has the fields of all members, and
-    the library chooses.
+    the library chooses. The variables of a `BaseSettings` (`environment`) come after the keys, but before the default.
     """
     if len(shape.tables) == 1:
         return shape.table(), given
     members = [shape.table(kind) for kind in shape.tables]
-    matching = [member for member in members if _has_tag_of(member, values, given)]
+    matching = [member for member in members if _has_tag_of(member, values, environment | given)]
     # If several members match, the value belongs to an ordinary field that they share.
     if len(matching) == 1:
         [member] = matching
         if any(_has_tag_of(other, {}, given) for other in members) and not _has_tag_of(member, {}, given):
             return member, {}  # The keys have the tag of another model than the JSON.
         return member, given
-    field_names = {key.partition("/")[0] for key in values} & shape.table().slots.keys()
+    field_names = {key.partition("/")[0] for key in (*values, *environment)} & shape.table().slots.keys()
     for member in matching or members:
         if class_of(member.model) is type(default) and field_names <= member.slots.keys():
             return member, given
@@ -61,8 +63,8 @@ def dropped_keys(document: Document, instance: object) -> list[Mismatch]:
     results = dict(_results(document.content, instance))
     dropped = set()
     ignored = set()
-    for folder, shape, table, content in document.unions:
-        chosen = _chosen_type(shape, content, results.get(id(content)))
+    for folder, shape, table, content, with_environment in document.unions:
+        chosen = _chosen_type(shape, with_environment, results.get(id(content)))
         if not is_model(chosen) or pydantic_config(chosen).get("extra") == "allow":
             continue
         kept = {name for field in fields_of(chosen) for name in field.names}
@@ -96,7 +98,7 @@ def _results(part: object, value: object) -> Iterator[tuple[int, object]]:
 
 def _chosen_type(shape: Shape, content: object, result: object) -> Any:
     """Return the member of a union that pydantic has chosen for `content`, or None if that is unknown."""
-    # If the members come from the fields of several outer models, the choice among those models has decided.
+    # If the members belong to the fields of several outer models, only the instance shows which of them were possible.
     if len(shape.annotations) > 1 and type(result) in map(class_of, shape.tables):
         return type(result)
     # Otherwise, let pydantic choose again, because a validator may have converted its choice into another member.
