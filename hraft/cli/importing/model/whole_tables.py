@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
 from hraft.cli.importing.json_tables import with_tables_at
+from hraft.cli.importing.model.changed_order import changed_order
 from hraft.cli.importing.other_folders import text_of
 from hraft.cli.store.key_files.entries import Warn
 from hraft.cli.store.key_files.nested import NonString, String, Typed, listed
@@ -83,6 +84,7 @@ def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, convert: _Co
     tables = list(_tables_of_file(values, prefix, convert(values).document))
     whole = []
     undecided = []
+    unsorted = []
     for table in tables:
         if table.shape.is_any:
             continue
@@ -94,7 +96,10 @@ def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, convert: _Co
             whole.append(table.path)
         elif not table.has_nested_model:
             undecided.append(table.path)
+        elif not table.keeps_order(prefix, values):
+            unsorted.append(table.path)
     whole += _tables_that_differ(with_tables_at(values, prefix, whole), prefix, undecided, convert)
+    whole += _tables_with_order(with_tables_at(values, prefix, whole), prefix, unsorted, convert)
     to_store = with_tables_at(values, prefix, whole)
     _warn_of_order(tables, set(whole), prefix, to_store, warn)
     return to_store
@@ -157,6 +162,22 @@ def _tables_that_differ(values: Mapping[bytes, bytes], prefix: bytes, paths: lis
         if not whole.wrong and separate.differs_from(whole):
             differing.append(path)
     return differing
+
+
+def _tables_with_order(values: Mapping[bytes, bytes], prefix: bytes, paths: list[_Path], convert: _Convert) -> list[_Path]:
+    """Return the paths of the tables whose order matters. Tables of models need this check instead of `_tables_that_differ`.
+
+    As JSON, they can differ for another reason, because JSON replaces the default instances inside their models.
+    """
+    candidates = {"/".join(path): path for path in paths}
+    found: list[_Path] = []
+    while candidates and len(found) < _TRIALS_COUNT:
+        keys = with_tables_at(values, prefix, found)
+        name = changed_order(convert(keys), [text_of(key.removeprefix(prefix)) for key in keys])
+        if name not in candidates:
+            break
+        found.append(candidates.pop(name))
+    return found
 
 
 def _warn_of_exponents(table: _FileTable, warn: Warn) -> None:

@@ -99,25 +99,48 @@ def first_name(table):
     return next(iter(table))
 
 
-#: An annotation whose table cannot be stored as JSON, and a value for its entries.
-NEVER_WHOLE = [(Any, "b"), (dict[str, Db], {"host": "b"}), (dict[str, Db], {"options": {"b": 1}})]
-
-
-@pytest.mark.parametrize(("annotation", "entry"), NEVER_WHOLE)
-def test_a_table_with_separate_keys_is_refused_if_its_order_changes_the_result_of_a_validator(store, annotation, entry):
-    model = create_model("Settings", a=(Annotated[annotation, AfterValidator(first_name)], ...), other=(dict[str, str], ...))
-    other_entry = {"host": "c"} if isinstance(entry, dict) else "c"
-    outcome = store.imports(
-        json.dumps({"other": UNSORTED, "a": {"vip": entry, "default": other_entry}}), "json", *WITH_MODEL, model=model
-    )
+def test_a_table_with_separate_keys_is_refused_if_its_order_changes_the_result_of_a_validator(store):
+    model = create_model("Settings", a=(Annotated[Any, AfterValidator(first_name)], ...), other=(dict[str, str], ...))
+    outcome = store.imports(json.dumps({"other": UNSORTED, "a": UNSORTED}), "json", *WITH_MODEL, model=model)
     assert "'p/a': its entries would lose their order" in outcome.errors[0]
     assert "1 wrong" in outcome.errors[1]
 
-    outcome = store.imports(
-        json.dumps({"other": UNSORTED, "a": {"default": entry, "vip": other_entry}}), "json", *WITH_MODEL, model=model
-    )
-    assert [] == outcome.errors
+    assert [] == store.imports(json.dumps({"other": UNSORTED, "a": SORTED}), "json", *WITH_MODEL, model=model).errors
     assert "default" == store.new_value(model).a
+
+
+@pytest.mark.parametrize("entry", [{"host": "b"}, {"options": {"b": 1}}])
+def test_a_table_of_models_is_stored_as_json_only_if_its_order_changes_the_result_of_a_validator(store, entry):
+    annotation = Annotated[dict[str, Db], AfterValidator(first_name)]
+    model = create_model("Settings", a=(annotation, ...), b=(annotation, ...), other=(dict[str, Db], ...))
+    table = {"vip": entry, "default": {"host": "c"}}
+    file = {"other": table, "a": table, "b": table}
+    assert [] == store.imports(json.dumps(file), "json", *WITH_MODEL, model=model).errors
+    assert {"a", "b"} == set(store.keys()) & set(file)
+    assert model(**file) == store.new_value(model)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "kind", "text"),
+    [
+        (OnlyFirst, "json", json.dumps({"a": SORTED})),
+        (OrderedDict[str, str], "env", "A__DEFAULT=b\nA__VIP=a"),
+        (OrderedDict[str, str], "env", "A__NEW=c\nA__VIP=a"),
+    ],
+)
+def test_separate_keys_are_refused_if_stored_json_would_give_them_another_order(store, annotation, kind, text):
+    model = with_a(annotation)
+    imports(store, model, UNSORTED)
+    assert "'p/a': its entries would lose their order" in store.imports(text, kind, *WITH_MODEL, model=model).errors[0]
+    assert ["a"] == list(store.keys())
+
+
+@pytest.mark.parametrize("annotation", [dict[str, str], dict[str, Any]])
+def test_stored_json_may_have_another_order_if_the_model_does_not_depend_on_it(store, annotation):
+    store.put("a", json.dumps(UNSORTED | {"other": "c"}))
+    store.put("a/", "")
+    text = "key,value\na/default,b\na/vip,a\na/text/html,d"
+    assert [] == store.imports(text, "csv", *WITH_MODEL, model=with_a(annotation)).errors
 
 
 class Backend(BaseModel):
@@ -157,6 +180,12 @@ def test_a_line_with_json_is_refused_if_a_stored_key_would_override_its_entry_wi
 
     store.imports(line, "env", *WITH_MODEL, "--prune", model=model)
     assert model(a={"host": "new"}) == store.new_value(model)
+
+
+def test_json_that_is_only_valid_with_the_stored_keys_that_override_it_is_refused(store):
+    store.put("a/host", "old")
+    outcome = store.imports("""A='{"host": null}'""", "env", *WITH_MODEL, model=with_a(Db))
+    assert outcome.errors[0].endswith("'p/a/host': it overrides an entry of the file's JSON; delete it with `hraft del`")
 
 
 def test_an_ordered_dict_replaces_its_separate_keys_and_follows_the_file(store):
