@@ -27,7 +27,8 @@ def choose_member(
     if len(shape.tables) == 1:
         return shape.table(), given
     members = [shape.table(kind) for kind in shape.tables]
-    matching = [member for member in members if _has_tag_of(member, values, environment | given)]
+    tags = {name: value for name, value in environment.items() if _is_tag(name, value, members)}
+    matching = [member for member in members if _has_tag_of(member, values, tags | given)]
     # If several members match, the value belongs to an ordinary field that they share.
     if len(matching) == 1:
         [member] = matching
@@ -39,6 +40,12 @@ def choose_member(
         if class_of(member.model) is type(default) and field_names <= member.slots.keys():
             return member, given
     return shape.table(), given
+
+
+def _is_tag(name: str, value: object, members: list[Table]) -> bool:
+    """Return whether several members have the field `name`, and `value` is a choice of at least one of them."""
+    owners = [member for member in members if name in member.slots]
+    return len(owners) > 1 and any(_has_tag_of(owner, {}, {name: value}) for owner in owners)
 
 
 def _has_tag_of(member: Table, values: Values, given: Mapping[str, object]) -> bool:
