@@ -97,7 +97,7 @@ def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, convert: _Co
         elif not table.has_nested_model:
             undecided.append(table.path)
         elif not table.keeps_order(prefix, values):
-            unsorted.append(table.path)
+            unsorted.append(table)
     whole += _tables_that_differ(with_tables_at(values, prefix, whole), prefix, undecided, convert)
     whole += _tables_with_order(with_tables_at(values, prefix, whole), prefix, unsorted, convert)
     to_store = with_tables_at(values, prefix, whole)
@@ -164,19 +164,21 @@ def _tables_that_differ(values: Mapping[bytes, bytes], prefix: bytes, paths: lis
     return differing
 
 
-def _tables_with_order(values: Mapping[bytes, bytes], prefix: bytes, paths: list[_Path], convert: _Convert) -> list[_Path]:
+def _tables_with_order(values: Mapping[bytes, bytes], prefix: bytes, tables: list[_FileTable], convert: _Convert) -> list[_Path]:
     """Return the paths of the tables whose order matters. Tables of models need this check instead of `_tables_that_differ`.
 
     As JSON, they can differ for another reason, because JSON replaces the default instances inside their models.
     """
-    candidates = {"/".join(path): path for path in paths}
     found: list[_Path] = []
-    while candidates and len(found) < _TRIALS_COUNT:
+    while tables:
         keys = with_tables_at(values, prefix, found)
         name = changed_order(convert(keys), [text_of(key.removeprefix(prefix)) for key in keys])
-        if name not in candidates:
+        shape = next((table.shape for table in tables if "/".join(table.path) == name), None)
+        if shape is None:
             break
-        found.append(candidates.pop(name))
+        # Take all tables of this field at once, because each search converts all keys several times.
+        found += [table.path for table in tables if table.shape is shape]
+        tables = [table for table in tables if table.shape is not shape]
     return found
 
 

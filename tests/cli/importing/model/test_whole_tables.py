@@ -131,8 +131,11 @@ def test_a_table_of_models_is_stored_as_json_only_if_its_order_changes_the_resul
 def test_separate_keys_are_refused_if_stored_json_would_give_them_another_order(store, annotation, kind, text):
     model = with_a(annotation)
     imports(store, model, UNSORTED)
-    assert "'p/a': its entries would lose their order" in store.imports(text, kind, *WITH_MODEL, model=model).errors[0]
+    assert "'p/a': its JSON has another order than the file" in store.imports(text, kind, *WITH_MODEL, model=model).errors[0]
     assert ["a"] == list(store.keys())
+
+    store.put("a", json.dumps({"default": "b", "new": "c", "vip": "a"}))
+    assert [] == store.imports(text, kind, *WITH_MODEL, model=model).errors
 
 
 @pytest.mark.parametrize("annotation", [dict[str, str], dict[str, Any]])
@@ -152,6 +155,14 @@ def test_the_table_whose_order_matters_is_found_among_many_others(store):
     many = {f"backend{number}": {"labels": UNSORTED} for number in range(250)}
     outcome = store.imports(json.dumps({"many": many, "a": UNSORTED}), "json", *WITH_MODEL, model=model)
     assert "'p/a': its entries would lose their order" in outcome.errors[0]
+
+
+def test_the_tables_of_one_field_are_checked_together_if_their_order_matters(store):
+    tenant = create_model("Tenant", routes=(Annotated[dict[str, Db], AfterValidator(first_name)], ...))
+    model = with_a(dict[str, tenant])
+    tenants = {f"tenant{number:03}": {"routes": {"vip": {"host": "a"}, "default": {"host": "b"}}} for number in range(250)}
+    assert [] == imports(store, model, tenants).errors
+    assert model(a=tenants) == store.new_value(model)
 
 
 def test_an_inner_table_is_not_blamed_for_the_order_of_the_outer_one(store):
