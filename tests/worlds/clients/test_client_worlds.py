@@ -77,6 +77,13 @@ def test_clients_behind_a_load_balancer_continue_in_a_restored_cluster_that_is_b
     assert result.rule == "", f"{result.last_events}\n{result.detail}"
 
 
+def test_a_call_returns_to_the_node_that_serves_other_calls_after_a_dead_connection_to_it():
+    """An outdated name has left an idle connection that leads nowhere, and the other two nodes are unresponsive."""
+    result = run(draw_plan(600621))
+
+    assert result.rule == "", f"{result.last_events}\n{result.detail}"
+
+
 def test_expected_failure_a_short_read_tries_a_dead_idle_connection_at_each_healthy_node(monkeypatch):
     """A program's connections are dropped in silence, while two of five nodes are unresponsive. The oracle is right.
 
