@@ -32,6 +32,12 @@ def faketime_library() -> str | None:
     return found[0] if found else None
 
 
+def _remove_files_of_faketime(process_id: int) -> None:
+    """Remove what libfaketime leaves behind after SIGKILL. A later `faketime` with the same process id would refuse to start."""
+    for name in f"faketime_shm_{process_id}", f"sem.faketime_sem_{process_id}":
+        Path("/dev/shm", name).unlink(missing_ok=True)
+
+
 @dataclass(frozen=True)
 class Reply:
     """The HTTP response of a node."""
@@ -132,6 +138,8 @@ class Node:
         if self.process is not None:
             self.process.kill()
             self.process.wait(30)
+            if self.clock_path is not None:
+                _remove_files_of_faketime(self.process.pid)
         self.is_paused = False
 
     def terminate(self) -> None:
