@@ -96,6 +96,13 @@ def leading(nodes: tuple[Node, ...]) -> tuple[int, str]:
     return int(status["term"]), str(status["leader"]["id"])
 
 
+def test_a_killed_node_leaves_no_files_of_libfaketime(stage: Stage) -> None:
+    """They would break the `faketime` command of another test that gets the same process id."""
+    node = stage.nodes[0]
+    node.kill()
+    assert [] == list(Path("/dev/shm").glob(f"*faketime*_{node.process.pid}"))
+
+
 @pytest.mark.scenario("N10")
 @pytest.mark.parametrize("words", ["+3600", "-3600", FROZEN])
 def test_a_clock_that_jumps_costs_no_election(stage: Stage, words: str) -> None:
