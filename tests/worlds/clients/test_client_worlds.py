@@ -79,7 +79,29 @@ def test_clients_behind_a_load_balancer_continue_in_a_restored_cluster_that_is_b
 
 def test_a_call_returns_to_the_node_that_serves_other_calls_after_a_dead_connection_to_it():
     """An outdated name has left an idle connection that leads nowhere, and the other two nodes are unresponsive."""
-    result = run(draw_plan(600621))
+    faults = (
+        Fault(8.0, "forget", 13.9, None, 1),
+        Fault(9.4, "kill", 31.6, None, 2),
+        Fault(10.8, "silent_proxy", 31.9, None, 0),
+        Fault(22.7, "kill", 5.7, 0, 1),
+        Fault(23.0, "stale_names", 14.3, None, 2),
+        Fault(23.9, "stale_names", 5.3, 2, 2),
+        Fault(37.4, "silent_proxy", 31.0, 1, 1),
+        Fault(37.7, "forget", 4.2, None, 0),
+    )
+    programs_by_kind = {
+        "count": (0, 1, 2),
+        "operate": (1, 2),
+        "cache": (0, 1),
+        "close": (0, 1, 2),
+        "settings": (1, 2),
+        "once": (0, 1, 2),
+        "semaphore": (0, 2),
+        "flood": (0, 1, 2),
+    }
+    jobs = tuple(Job(program, kind) for kind, programs in programs_by_kind.items() for program in programs)
+
+    result = run(Plan(600621, 3, "all", faults, jobs))
 
     assert result.rule == "", f"{result.last_events}\n{result.detail}"
 
