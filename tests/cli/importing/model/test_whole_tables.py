@@ -196,7 +196,19 @@ def test_a_line_with_json_is_refused_if_a_stored_key_would_override_its_entry_wi
 def test_json_that_is_only_valid_with_the_stored_keys_that_override_it_is_refused(store):
     store.put("a/host", "old")
     outcome = store.imports("""A='{"host": null}'""", "env", *WITH_MODEL, model=with_a(Db))
-    assert outcome.errors[0].endswith("'p/a/host': it overrides an entry of the file's JSON; delete it with `hraft del`")
+    assert "'p/a/host': it overrides an entry of the file's JSON" in outcome.errors[0]
+
+
+def test_the_advice_for_an_overriding_key_never_gives_a_program_the_default(store):
+    model, line = with_a(Db), """A='{"host": "new"}'"""
+    store.put("a/host", "old")
+    assert "first give it the file's value with `hraft put`" in store.imports(line, "env", *WITH_MODEL, model=model).errors[0]
+
+    store.put("a/host", "new")
+    assert "new" == store.new_value(model).a.host
+    assert "" == store.imports(line, "env", *WITH_MODEL, model=model).messages
+    store.delete("a/host")
+    assert "new" == store.new_value(model).a.host
 
 
 def test_an_ordered_dict_replaces_its_separate_keys_and_follows_the_file(store):
