@@ -1,0 +1,46 @@
+"""Combines keys with the variables of a `BaseSettings`. Here, "variables" includes its .env files and its other sources.
+
+pydantic-settings merges its sources by name. If a field has several names, and two sources use different ones, pydantic reads
+only the name that it prefers. The functions take the values of the sources as `sources`, a list of nested dicts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
+
+from hraft.client.mirrors.settings.models import Field, fields_of
+
+
+def values_in(sources: Iterable[Any], names: Collection[str]) -> list[Any]:
+    """Return the values that the sources have under any of these names."""
+    found = []
+    for source in sources:
+        if isinstance(source, Mapping):
+            found += [source[name] for name in names if name in source]
+    return found
+
+
+def with_fallbacks(value: Any, fallbacks: Iterable[object]) -> Any:
+    """Add the entries that only `fallbacks` have to a dict, at any depth. Any other value stays as it is."""
+    for fallback in fallbacks:
+        if isinstance(value, dict) and isinstance(fallback, dict):
+            value = fallback | {name: with_fallbacks(item, [fallback.get(name)]) for name, item in value.items()}
+    return value
+
+
+def hiding_name(sources: list[Any], field: Field, name: str) -> str | None:
+    """Return a name under which the sources set `field`, and which pydantic prefers to `name`. Return None if there is none."""
+    for preferred in field.names[: field.names.index(name)]:
+        at_path = sources
+        for part in preferred.split("/"):  # An `AliasPath` leads into nested dicts.
+            at_path = values_in(at_path, [part])
+        if at_path:
+            return preferred
+    return None
+
+
+def unshared_names(field: Field, model: Any) -> list[str]:
+    """Return the names of `field` that no other field of the model reads, for example as a fallback."""
+    shared = {name for other in fields_of(model) if other.attribute != field.attribute for name in other.names}
+    return [name for name in field.names if name not in shared]
