@@ -29,13 +29,14 @@ def with_fallbacks(value: Any, fallbacks: Iterable[object]) -> Any:
     return value
 
 
-def hiding_name(sources: list[Any], field: Field, name: str) -> str | None:
-    """Return a name under which the sources set `field`, and which pydantic prefers to `name`. Return None if there is none."""
+def hiding_name(sources: list[Any], field: Field, name: str, value: object) -> str | None:
+    """Return a name that pydantic prefers to `name`, and under which the sources have another value for `field`, or None."""
     for preferred in field.names[: field.names.index(name)]:
         at_path = sources
         for part in preferred.split("/"):  # An `AliasPath` leads into nested dicts.
             at_path = values_in(at_path, [part])
-        if at_path:
+        # Some versions of pydantic-settings return the key's own value under the preferred name.
+        if any(other != value for other in at_path):
             return preferred
     return None
 
