@@ -106,5 +106,6 @@ def _keep_one_name_per_field(document: Document, table: Table, folder: str, entr
             entry = entries.pop(name)
             for key in entry.stored_keys(folder + name):
                 document.hidden[key] = folder + best
-            if entries[best].in_json is MISSING:
+            if entries[best].in_json is MISSING and entry.in_json is not MISSING:
                 entries[best].in_json = entry.in_json
+                document.names_in_json[folder + best] = name

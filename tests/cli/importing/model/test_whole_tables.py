@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import Annotated, Any
 
 import pytest
-from pydantic import AfterValidator, BaseModel, BeforeValidator, Secret, create_model
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, Secret, create_model
 
 from tests.support.mirrored_store import WITH_MODEL
 
@@ -199,16 +199,33 @@ def test_json_that_is_only_valid_with_the_stored_keys_that_override_it_is_refuse
     assert "'p/a/host': it overrides an entry of the file's JSON" in outcome.errors[0]
 
 
-def test_the_advice_for_an_overriding_key_never_gives_a_program_the_default(store):
-    model, line = with_a(Db), """A='{"host": "new"}'"""
+@pytest.mark.parametrize(("annotation", "new"), [(Db, "new"), (dict[str, Any], False)])
+def test_the_advice_for_an_overriding_key_gives_a_program_only_the_old_or_the_new_value(store, annotation, new):
+    model, table = with_a(annotation), json.dumps({"host": new})
     store.put("a/host", "old")
-    assert "first give it the file's value with `hraft put`" in store.imports(line, "env", *WITH_MODEL, model=model).errors[0]
+    [error, _] = store.imports(f"A='{table}'", "env", *WITH_MODEL, model=model).errors
+    assert "store that JSON with `hraft put`, and then delete this key with `hraft del`" in error
 
-    store.put("a/host", "new")
-    assert "new" == store.new_value(model).a.host
-    assert "" == store.imports(line, "env", *WITH_MODEL, model=model).messages
+    store.put("a", table)
+    assert model(a={"host": "old"}) == store.new_value(model)
     store.delete("a/host")
-    assert "new" == store.new_value(model).a.host
+    assert model(a={"host": new}) == store.new_value(model)
+    assert "" == store.imports(f"A='{table}'", "env", *WITH_MODEL, model=model).messages
+
+
+class Pool(BaseModel, populate_by_name=True):
+    size: int = Field(5, alias="most")
+
+
+class Pooled(BaseModel, populate_by_name=True):
+    pool: Pool = Field(Pool(), alias="connections")
+
+
+@pytest.mark.parametrize("key", ["a/pool/size", "a/pool/most", "a/connections/size", "a/connections/most"])
+def test_json_is_refused_if_a_stored_key_overrides_its_entry_under_any_name(store, key):
+    store.put(key, "1")
+    outcome = store.imports("""A='{"connections": {"size": 50}}'""", "env", *WITH_MODEL, model=with_a(Pooled))
+    assert f"'p/{key}': it overrides an entry of the file's JSON" in outcome.errors[0]
 
 
 def test_an_ordered_dict_replaces_its_separate_keys_and_follows_the_file(store):
