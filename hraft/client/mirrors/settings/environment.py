@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
+from hraft.client.mirrors.settings.libraries import collected
 from hraft.client.mirrors.settings.models import Field, fields_of
 
 
@@ -45,3 +46,22 @@ def unshared_names(field: Field, model: Any) -> list[str]:
     """Return the names of `field` that no other field of the model reads, for example as a fallback."""
     shared = {name for other in fields_of(model) if other.attribute != field.attribute for name in other.names}
     return [name for name in field.names if name not in shared]
+
+
+def damaged_field(model: Any, arguments: Mapping[str, object]) -> Field | None:
+    """Return a field that would get the value of neither its argument nor its variable from `model(**arguments)`, or None.
+
+    If a field has an argument, pydantic-settings removes or overwrites its other names, even those that another field reads.
+    """
+    variables, result = collected(model, {}), collected(model, arguments)
+    if variables is None or result is None:
+        return None
+    for field in fields_of(model):
+        if unshared_names(field, model) == list(field.names):
+            continue
+        possible = values_in([arguments], field.names)[:1] + values_in([variables], field.names)[:1]
+        actual = values_in([result], field.names)[:1]
+        # A dict can be merged from both.
+        if possible and not any(isinstance(value, dict) or value in possible for value in actual):
+            return field
+    return None
