@@ -103,6 +103,8 @@ def _keep_one_name_per_field(document: Document, table: Table, folder: str, entr
     for ranking in rankings.values():
         best, *others = [rank[-1] for rank in sorted(ranking)]
         for name in others:
+            if name in table.slots and not table.readers_of(name) <= rankings.keys():
+                continue  # Another field has only this entry.
             entry = entries.pop(name)
             for key in entry.stored_keys(folder + name):
                 document.hidden[key] = folder + best

@@ -53,15 +53,16 @@ def damaged_field(model: Any, arguments: Mapping[str, object]) -> Field | None:
 
     If a field has an argument, pydantic-settings removes or overwrites its other names, even those that another field reads.
     """
-    variables, result = collected(model, {}), collected(model, arguments)
+    sharing = [field for field in fields_of(model) if unshared_names(field, model) != list(field.names)]
+    their_names = {name for field in sharing for name in field.names}
+    # Keep the other arguments, because a source may depend on one of them, for example to choose its file.
+    variables = collected(model, {name: value for name, value in arguments.items() if name not in their_names})
+    result = collected(model, arguments)
     if variables is None or result is None:
         return None
-    for field in fields_of(model):
-        if unshared_names(field, model) == list(field.names):
-            continue
+    for field in sharing:
         possible = values_in([arguments], field.names)[:1] + values_in([variables], field.names)[:1]
-        actual = values_in([result], field.names)[:1]
-        # A dict can be merged from both.
-        if possible and not any(isinstance(value, dict) or value in possible for value in actual):
+        actual, *_ = [*values_in([result], field.names), field.default]
+        if possible and actual not in possible and not isinstance(actual, dict):  # A dict can be merged from both.
             return field
     return None
