@@ -15,9 +15,9 @@ from hraft.kv.commands import GrantLease
 from hraft.server.process.memory_limit import MemoryShares
 from tests.support.full_nodes import FullNode
 from tests.support.grpc_cases import GrpcTestCase
-from tests.support.web_doubles import SiteHarness
+from tests.support.web_doubles import SiteHarness, get
 
-READ = b"GET /key/a HTTP/1.1\r\nHost: localhost\r\n\r\n"
+READ = b"GET /key/a?level=stale HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
 def renewal(served):
@@ -49,7 +49,7 @@ def test_a_client_keeps_its_place_for_a_time(standing):
 def test_a_full_node_serves_one_renewal_or_check_on_a_new_connection():
     served = SiteHarness(connections_count=1)
     ask(served, READ)
-    for request in (renewal(served), READ.replace(b"/key/a", b"/livez"), READ.replace(b"/key/a", b"/metrics")):
+    for request in (renewal(served), get("/livez"), get("/metrics")):
         guest, response = ask(served, request + READ)
         assert response.count(b"HTTP/1.1 ") == response.count(b"HTTP/1.1 200 OK") == 1
         assert guest.is_closed
@@ -58,7 +58,7 @@ def test_a_full_node_serves_one_renewal_or_check_on_a_new_connection():
 @pytest.mark.parametrize("method", [b"GET", b"HEAD"])
 @pytest.mark.parametrize("path", [b"/livez", b"/readyz/quorum", b"/health", b"/v1/status", b"/v1/cluster", b"/v1/discovery"])
 def test_a_full_node_gives_the_monitoring_the_same_status_as_one_with_room(path, method):
-    request = READ.replace(b"GET /key/a", b"%b %b" % (method, path))
+    request = READ.replace(b"GET /key/a?level=stale", b"%b %b" % (method, path))
     guest, response = ask(FullNode(0, has_logins=False), request + READ)
     assert response.count(b"HTTP/1.1 ") == 1
     assert response.split()[1] == ask(FullNode(1, has_logins=False), request)[1].split()[1] != b"503"

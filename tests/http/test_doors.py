@@ -566,7 +566,7 @@ def test_a_client_that_closes_its_half() -> None:
     served = SiteHarness(node=FakeNode(is_fresh=True, at_once=False))
     writer, idle, watcher, late = (served.connect() for _ in range(4))
     watcher.send(get("/v1/watch?prefix="))
-    writer.send(post(b'{"a":"b"}') + get("/key/a") + b"GET /")
+    writer.send(post(b'{"a":"b"}') + get("/key/a?level=stale") + b"GET /")
     write = served.node.asked[-1]
     served.node.is_fresh = False
     late.send(get("/v1/watch?prefix="))
@@ -586,7 +586,7 @@ def test_a_client_that_may_be_gone_makes_room() -> None:
     first.send(post(b'{"a":"b"}'))
     first.protocol.readConnectionLost()
     second = served.connect()
-    second.send(get("/key/a"))
+    second.send(get("/key/a?level=stale"))
     assert (b"", True) == (first.received(), b"200 OK" in second.received())
 
 

@@ -70,10 +70,10 @@ class SendingTests(SynchronousTestCase):
         served = SiteHarness()
         connection, socket = served.site.buildProtocol(None), _Socket()
         connection.makeConnection(socket)
-        connection.dataReceived(post(b'{"a":"b"}') * 3 + get("/key/a") * 2)
+        connection.dataReceived(post(b'{"a":"b"}') * 3 + get("/key/a?level=stale") * 2)
         self.assertEqual((5, 1), (socket.value().count(b"HTTP/1.1 200 OK"), socket.sent_count))
         served.node.at_once = False
-        connection.dataReceived(post(b'{"a":"b"}') + get("/key/a"))
+        connection.dataReceived(post(b'{"a":"b"}') + get("/key/a?level=stale"))
         self.assertEqual(1, socket.sent_count)
         served.node.asked[-1].answer.callback(FakeApplied(1, Written(1, 1)))
         self.assertEqual((7, 2), (socket.value().count(b"HTTP/1.1 200 OK"), socket.sent_count))
@@ -108,7 +108,7 @@ class SendingTests(SynchronousTestCase):
         connection, socket = served.site.buildProtocol(None), _Socket()
         socket.is_full = True
         connection.makeConnection(socket)
-        connection.dataReceived(get("/key/large") * 8)
+        connection.dataReceived(get("/key/large?level=stale") * 8)
         self.assertEqual(1, socket.value().count(b"HTTP/1.1 200 OK"))
         connection.connectionLost(Failure(ConnectionDone()))
 
@@ -121,7 +121,7 @@ class DateTests(SynchronousTestCase):
         with patch("hraft.http.http1.datetimeToString", side_effect=[b"first", b"second"]):
             for seconds in (7.25, 0.5, 0.25):
                 served.clock.advance(seconds)
-                client.send(get("/key/a"))
+                client.send(get("/key/a?level=stale"))
                 dates.append(client.received().split(b"Date: ")[1].split()[0])
         self.assertEqual([b"first", b"first", b"second"], dates)
 
@@ -159,7 +159,7 @@ class TlsTests(SynchronousTestCase):
             _End(TLSMemoryBIOFactory(CertificateOptions(), True, _Recording(), served.clock)),
         ]
         received = ends[1].protocol.wrappedProtocol
-        for request in (post(b'{"a":"b"}'), get("/key/a"), get("/key/a", "Connection: close")):
+        for request in (post(b'{"a":"b"}'), get("/key/a?level=stale"), get("/key/a?level=stale", "Connection: close")):
             ends[1].protocol.write(request)
             _exchange(ends, served.clock)
         self.assertEqual(3, received.data.count(b"HTTP/1.1 200 OK"))

@@ -61,7 +61,7 @@ class TlsAloneTests(TestCase):
         """TLS would wait forever for the client to confirm the shutdown, so the connection is aborted after a timeout."""
         self.client.transport.is_slow_to_close = self.client.transport.is_slow_to_send = True
         self.served.node.put(Set(b"k", b"x" * 50_000))
-        self.client.send(get("/key/k") * 10)
+        self.client.send(get("/key/k?level=stale") * 10)
         self.served.clock.advance(limits.IDLE_CONNECTION_TIMEOUT_SECONDS)
         self.assertFalse(self.client.transport.is_aborted)
         self.served.clock.advance(HTTP_CLOSE_TIMEOUT_SECONDS)

@@ -73,7 +73,7 @@ def test_a_client_that_reads_fast_does_not_stop_the_others() -> None:
     served = SiteHarness()
     served.node.put(Set(b"large", LARGE * 9))
     for is_patient in (True, False):
-        client = connected(served, get("/key/large") + get("/key/missing"))
+        client = connected(served, get("/key/large?level=stale") + get("/key/missing?level=stale"))
         parts = [client.received()]
         assert 0 < len(parts[0]) < ANSWER_PORTIONS_COUNT * ANSWER_PORTION_BYTES + 2_000
         while is_patient and parts[-1]:

@@ -150,7 +150,7 @@ def test_many_connections_share_a_turn(served: SiteHarness) -> None:
     """Twisted serves all ready connections in one turn of the reactor, however many there are."""
     clients = [served.connect() for _ in range(300)]
     for client in clients:
-        client.send(get("/key/key-0001"))
+        client.send(get("/key/key-0001?level=stale"))
     answered_count = sum(bool(statuses(client)) for client in clients)
     assert 0 < answered_count * served.clock.step_seconds <= REQUESTS_TURN_SECONDS
     turns = turns_until_answered(served, *clients)
@@ -180,7 +180,7 @@ def test_responses_of_one_turn_are_sent_together() -> None:
     def answers_of_one_turn() -> tuple[list[list[int]], list[list[int]]]:
         """What the clients have before the end of the turn, and after it."""
         for client in clients:
-            client.send(get("/key/a"))
+            client.send(get("/key/a?level=stale"))
         early = [statuses(client) for client in clients]
         if len(clients) == 3:
             clients.pop().hang_up()
@@ -198,7 +198,7 @@ def batching_clients(served: SiteHarness) -> list[Client]:
     served.site.scheduler.immediate_count = 0
     clients = [served.connect() for _ in range(BATCH_COUNT)]
     for client in clients:
-        client.send(get("/key/a"))
+        client.send(get("/key/a?level=stale"))
     served.clock.advance(0)
     return clients
 
@@ -223,7 +223,7 @@ def test_a_request_in_a_batch_may_arrive_in_parts_and_times_out() -> None:
     """Waiting for the end of a turn changes neither the order of data nor the timeout."""
     served = SiteHarness()
     complete, incomplete, *_ = batching_clients(served)
-    request = get("/key/a")
+    request = get("/key/a?level=stale")
     complete.send(request[:9])
     incomplete.send(request[:9])
     complete.send(request[9:] + request)
@@ -236,8 +236,8 @@ def test_a_defect_in_a_batch_closes_only_its_connection() -> None:
     """Otherwise, its client would wait for ever."""
     served = SiteHarness()
     failing, other, *_ = batching_clients(served)
-    failing.send(get("/key/a"))
-    other.send(get("/key/a"))
+    failing.send(get("/key/a?level=stale"))
+    other.send(get("/key/a?level=stale"))
     with patch("hraft.http.http1.encode_response", side_effect=ZeroDivisionError), pytest.raises(ZeroDivisionError):
         served.clock.advance(0)
     served.clock.advance(0)

@@ -41,8 +41,7 @@ class Operation:
     value: str | None
     invoked_at_ns: int
     returned_at_ns: float = float("inf")
-    #: ok, not done, unknown or stale. An unknown write may have taken effect, or may still do so. A stale read was answered by a
-    #: node without a majority, which has marked its response with an age. The checker ignores such a read.
+    #: ok, not done or unknown. An unknown write may have taken effect, or may still do so.
     outcome: str = "unknown"
     #: The node to which a client has sent the request.
     node_name: str = ""
@@ -173,8 +172,6 @@ class Client(threading.Thread):
         operation.node_name = node.name
         operation.is_default_read = is_default_read
         outcome, answer = self._ask(node, method, path, body)
-        if is_default_read and outcome == "ok" and answer is not None and "x-hraft-age-ms" in answer.headers:
-            outcome = "stale"
         self._record.close(operation, outcome, answer)
         if outcome == "ok" and kept is not None and value is not None:
             self._record.kept[kept] = value

@@ -104,7 +104,7 @@ class Run:
         """Run everything. Raises OSError if the cluster cannot be started."""
         self._start()
         first_term = int(self.stage.nodes[0].status()["term"])
-        # The previous release answers a read without `level` from the node's own copy, and does not mark the response.
+        # In the previous release, a node without a majority answers a read without `level` from its own copy.
         default_reads_share = 0.0 if self._has_upgrades else DEFAULT_READS_SHARE
         for number in range(CLIENTS_COUNT):
             seed = f"{self._seed} {number}"

@@ -44,6 +44,9 @@ class Stage:
         node.source = self.first_source
         if self.disk is not None:
             node.directory = self.disk.folder / node.name
+        if not join:
+            node.directory.mkdir()
+            (node.directory / "new-cluster").touch()
         node.start()
         self.nodes = (*self.nodes, node)
         return node

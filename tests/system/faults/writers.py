@@ -80,7 +80,7 @@ def values(node: Node, keys: Iterable[str]) -> dict[str, str]:
     found: dict[str, str] = {}
     try:
         for key in keys:
-            connection.request("GET", f"/key/{key}")
+            connection.request("GET", f"/key/{key}?level=stale")
             found[key] = json.loads(connection.getresponse().read())[key]
     finally:
         connection.close()

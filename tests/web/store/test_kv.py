@@ -80,9 +80,8 @@ class ReadTests(WireTestCase):
         for path in ("/v1/kv/a?level=stale", "/v1/kv?level=stale", "/v1/leases?level=stale", "/v1/watch?level=stale"):
             reply = self.refused(503, "catching_up", "GET", path)
             self.assertIn("hraft recover", str(reply))
-        for path in ("/key/a", "/key/missing?level=stale"):
-            self.assertEqual(503, self.ask("GET", path).status)
-        for path in ("/v1/kv/a", "/key/a?level=linearizable"):
+        self.assertEqual(503, self.ask("GET", "/key/missing?level=stale").status)
+        for path in ("/v1/kv/a", "/key/a", "/key/a?level=linearizable"):
             self.assertEqual(200, self.ask("GET", path).status)
 
     @pytest.mark.scenario("R12")
