@@ -11,7 +11,6 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
-from itertools import count
 from pathlib import Path
 
 import pytest
@@ -19,6 +18,7 @@ import pytest
 from hraft import AsyncioClient, BlockingClient, Credentials, Forbidden, Unavailable
 from hraft.auth.users import hash_token, line_of
 from hraft.kv.users import Rule, User
+from tests.cli.locking.job_cases import fill
 from tests.support.paths import ROOT
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 
@@ -33,10 +33,10 @@ def in_thread(function, *arguments):
         return thread.submit(function, *arguments).result()
 
 
-def start(cluster, *words):
+def start(cluster, *words, program=("-m", "hraft")):
     endpoints = ",".join(node.http_address for node in cluster.nodes)
     return subprocess.Popen(
-        [sys.executable, "-m", "hraft", *words],
+        [sys.executable, *program, *words],
         env={**cluster.environment, "HRAFT_ENDPOINTS": endpoints},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
@@ -183,8 +183,8 @@ def begin_job(cluster):
     job.write_text("echo runs; read line; exit 0\n")
     job.chmod(0o755)
 
-    def begin(*options):
-        machines.append(start(cluster, "once", "billing", "--period", "2027-03", *options, "--", str(job)))
+    def begin(*options, **how):
+        machines.append(start(cluster, "once", "billing", "--period", "2027-03", *options, "--", str(job), **how))
         wait_until(lambda: [len(machines) - 1] == waiting_counts(cluster.nodes[0]), "it has joined")
         if len(machines) == 1:
             assert "runs\n" == machines[0].stdout.readline()
@@ -194,13 +194,6 @@ def begin_job(cluster):
     for each in machines:
         with each:
             each.kill()
-
-
-def fill(node):
-    numbers = count()
-    for size_bytes in (200_000, 20_000, 2000, 200, 0):
-        while 507 != node.ask("PUT", f"/v1/kv/f/{next(numbers)}", b"x" * size_bytes).status:
-            pass
 
 
 def finish_without_a_mark(machine):
@@ -246,6 +239,27 @@ def test_a_signal_ends_the_wait_for_the_mark(cluster, begin_job, number, is_full
     finish_without_a_mark(machine)
     machine.send_signal(number)
     assert 128 + number == ended(machine)[0]
+
+
+#: Runs hraft with much more time for its last calls after a signal, so that a slow machine cannot miss that time.
+PATIENT_HRAFT = """
+import runpy
+from hraft.cli.locking import command_runner
+
+command_runner._LAST_CALLS_SECONDS *= 100
+runpy.run_module("hraft", run_name="__main__")
+"""
+
+
+def test_a_signal_after_the_job_leaves_time_to_retry_the_mark(cluster, begin_job):
+    node = cluster.node("--inmem", "--quota-mib", "1").start().wait_until_started()
+    machine = begin_job(program=("-c", PATIENT_HRAFT))
+    fill(node)
+    finish_without_a_mark(machine)
+    machine.terminate()
+    assert 200 == node.ask("DELETE", "/v1/kv?prefix=f/").status
+    assert 128 + signal.SIGTERM == ended(machine)[0]
+    assert "2027-03" == node.get("billing/once")
 
 
 def test_permissions_by_prefix(cluster, tmp_path):
