@@ -26,7 +26,7 @@ from hraft.cli.session import Session, pass_session
 from hraft.client.client import Client
 from hraft.client.credentials import Credentials
 from hraft.client.drivers.twisted import EndpointFactory
-from hraft.client.errors import BadResponse, Unavailable
+from hraft.client.errors import BadResponse, ClientError, OutcomeUnknown, Unavailable
 from hraft.net.addresses import url_of
 from hraft.net.certificates import CertificateFiles
 
@@ -130,12 +130,21 @@ def bench(session: Session, seconds: float, clients: int, reads: bool, value_byt
             request = requests(reads, value_bytes, keys_count, session.caller.credentials)
             return await _measure(reactor, EndpointFactory(reactor, files).endpoint(url), seconds, clients, request)
         finally:
-            await client.delete_prefix(PREFIX)
+            await _delete_keys(client)
 
     latencies, failed_count = session.run(body, run_in_reactor)
     _print(session, latencies, failed_count, seconds)
     if failed_count:
         raise SystemExit(5)
+
+
+async def _delete_keys(client: Client) -> None:
+    """Delete the keys of the measurement. Any error is raised as OutcomeUnknown, because these keys have been written."""
+    try:
+        await client.delete_prefix(PREFIX)
+    except ClientError as error:
+        way_out = f"run `hraft del --prefix {PREFIX}`"
+        raise OutcomeUnknown(f"the keys of the measurement may remain; {way_out}. Their deletion failed: {error}") from error
 
 
 def requests(reads: bool, value_bytes: int, keys_count: int, credentials: Credentials | None = None) -> Callable[[], bytes]:

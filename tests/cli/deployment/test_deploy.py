@@ -83,3 +83,11 @@ def test_every_file_is_written_by_a_command() -> None:
     """A new file in hraft/deploy/ would not reach anyone otherwise."""
     there = {path.name for path in (Path(hraft.__file__).parent / "deploy").iterdir()}
     assert there == {*hraft.cli.deployment.deploy._UNITS, *hraft.cli.deployment.deploy._MONITORING, MANIFEST, RESTORE_MANIFEST}
+
+
+def test_a_failure_after_the_first_file_counts_the_written_files(tmp_path: Path) -> None:
+    (tmp_path / "prometheus-alerts.yml").mkdir()
+    result, _ = run(None, "deploy", "prometheus", str(tmp_path), "--force")
+    assert (tmp_path / "prometheus.yml").exists()
+    assert 4 == result.exit_code
+    assert "1 of 3 files were written;" in result.stderr
