@@ -105,10 +105,7 @@ class Node:
         bound = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
         twist = [sys.executable, "-m", "twisted", "hraft", "--id", self.name, *self.place.options]
         security = self.network.security
-        secured = [] if security is None else security.options(self.name, self.place.http_host)
-        # The previous release opens unprotected ports without this option, and refuses it.
-        if security is None and self.source == CURRENT_SOURCE:
-            secured.append("--insecure")
+        secured = ["--insecure"] if security is None else security.options(self.name, self.place.http_host)
         secured += [] if self.network.users is None else self.network.users.options()
         return [*bound, *self.place.prefix, *twist, *SNAPSHOT_OPTIONS, *secured, *join, str(self.directory)]
 

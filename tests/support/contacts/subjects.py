@@ -274,7 +274,7 @@ class Mirror(Reader):
 
     def between_file_writes(self):
         disk = sys.modules.get("hraft.client.drivers.disk")
-        if not self._cache or not hasattr(disk, "_thread_locks"):  # An earlier release may have other names.
+        if not self._cache or disk is None:
             return nullcontext()
         return disk._thread_locks.setdefault((os.getpid(), f"{self._cache.resolve()}.lock"), threading.Lock())
 

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from hraft.cli import main
-from tests.releases import ELAPSED_SECONDS, RELEASES, ask, contents, keys, unpack_data
+from tests.releases import ELAPSED_SECONDS, RELEASES, ask, contents, keys, releases_from, unpack_data
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
 
 pytestmark = pytest.mark.integration
@@ -157,9 +157,7 @@ def test_a_superseded_directory_starts_with_all_its_data_without_join(superseded
 
 @pytest.mark.scenario("O15")
 @pytest.mark.parametrize("name", ["unused", "used"])
-@pytest.mark.parametrize(
-    "writer", ["0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0", "0.13.0", "0.14.0", "0.15.0", "0.16.0"]
-)
+@pytest.mark.parametrize("writer", releases_from("0.7.0"))
 def test_a_restored_directory_starts_with_all_its_data_and_knows_whether_it_is_used(
     cluster: ProcessCluster, name: str, writer
 ) -> None:
@@ -177,9 +175,7 @@ def test_a_restored_directory_starts_with_all_its_data_and_knows_whether_it_is_u
 
 
 @pytest.mark.scenario("O15")
-@pytest.mark.parametrize(
-    "writer", ["0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0", "0.13.0", "0.14.0", "0.15.0", "0.16.0"]
-)
+@pytest.mark.parametrize("writer", releases_from("0.7.0"))
 def test_a_directory_that_is_finally_superseded_does_not_start_but_can_be_recovered(cluster: ProcessCluster, writer) -> None:
     folder = unpack_data(writer, cluster.folder / "data")
     stored = json.loads((folder / "expected.json").read_text("utf-8"))["unused"]["kvs"]
@@ -217,7 +213,7 @@ def test_the_journal_and_the_required_login_of_a_release_are_kept(cluster: Proce
     assert stored == known(stored, keys(node, expected["token"]))
 
 
-@pytest.fixture(params=["0.13.0", "0.14.0", "0.15.0", "0.16.0"])
+@pytest.fixture(params=releases_from("0.13.0"))
 def paused(cluster: ProcessCluster, request) -> tuple[Node, str]:
     """Return a stopped node with a directory in which a release wrote paused.json, and an admin's token."""
     folder = unpack_data(request.param, cluster.folder / "data")
