@@ -343,6 +343,24 @@ def test_a_running_node_writes_a_lost_snapshot_again(tmp_path, harm, is_folder):
     assert start_after(path, "snapshots", promised)
 
 
+def test_a_snapshot_that_is_lost_again_before_the_next_check_is_written_again(tmp_path):
+    """Two checks in a row find the same snapshot lost, so the second loss looks like the first one."""
+    path = tmp_path / "node"
+    node = Node(path, *WITH_SNAPSHOTS).run(1).write(30).run(1)
+    # The first replacement has a later index than the lost snapshot. Without more writes, each further one has that index.
+    for _ in range(3):
+        delete(path / "snapshots")
+        for _ in range(round(STOP_SECONDS * 10)):
+            node.run(0.1)
+            if list(path.glob("snapshots/*.jsonl")):
+                break
+        assert list(path.glob("snapshots/*.jsonl"))
+    promised = node.run(1).promises()
+    node.kill()
+    assert not node.halted
+    assert start_after(path, "snapshots", promised)
+
+
 def test_a_node_that_is_stopped_right_after_the_loss_of_its_snapshot_writes_it_again(tmp_path):
     path = tmp_path / "node"
     node = Node(path, *WITH_SNAPSHOTS).run(1).write(30).run(1)
