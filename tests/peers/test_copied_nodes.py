@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from hraft import __version__
 from hraft.peers.connection import PEER_IDLE_TIMEOUT_SECONDS
 from hraft.peers.interface import PeerIdentity
 from hraft.raft.types import AppendEntriesResponse, Envelope, PreVote, RequestVote, RequestVoteResponse, TimeoutNow
@@ -25,7 +26,7 @@ class CopiedNodeTests(PeersTestCase):
 
     def start(self, process: str, start: int | None, address: str, is_held: bool = False, is_active: bool = True) -> Node:
         """Start a process with the data of n2. An active one acknowledges an entry, if it is connected."""
-        node = Node(self.network, PeerIdentity("c1", "n2", f"{process}:80", process=process, start=start))
+        node = Node(self.network, PeerIdentity("c1", "n2", f"{process}:80", process=process, start=start, release=__version__))
         self.network.nodes.append(node)
         self.network.listening[address] = node.transport.factory
         if is_held:
@@ -184,7 +185,7 @@ class CopiedNodeTests(PeersTestCase):
         """Its hello says that it is passive."""
         self.stop(self.original)
         del self.network.listening["n2:1"]
-        first = Node(self.network, PeerIdentity("c1", "n2", "first:80", process="first", start=8))
+        first = Node(self.network, PeerIdentity("c1", "n2", "first:80", process="first", start=8, release=__version__))
         first.transport.start(first.receivers)
         first.transport.set_peers({"n1": "n1:1"})
         self.send(first, RequestVote(2, 1, 1))

@@ -282,10 +282,7 @@ def _box_samples() -> list[bytes]:
     asked, answers = [], []
     for number, (name, codec) in enumerate(codecs(), 2):
         command, _, part = name.partition(", ")
-        value = value_of(codec.subject, random)
-        if isinstance(value, ShareView):
-            value = ShareView(value.alarms)  # A receiver can do without `full_disk`, but a sender never sets it to None.
-        strings = codec.encode(value)
+        strings = codec.encode(value_of(codec.subject, random))
         if part == "asked":
             asked.append(serialized({b"_ask": b"%d" % number, b"_command": command.encode(), **strings}))
         elif part == "answered":

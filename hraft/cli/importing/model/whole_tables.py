@@ -63,7 +63,10 @@ class _FileTable(NamedTuple):
 
     @property
     def has_boolean_beside_text(self) -> bool:
-        """Whether an entry such as `bool | str` is a boolean. From its own key, hraft 0.16 would read `false` as a string."""
+        """Whether an entry such as `bool | str` is a boolean.
+
+        Such a table is stored as JSON in one key. Separate keys would do for a mirror, but scripts read the table from that key.
+        """
         if self.reading is None or self.reading.rest is None or self.has_nested_model:
             return False
         if not self.reading.rest.takes_text or self.reading.rest.is_only_text:

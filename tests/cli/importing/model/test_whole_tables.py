@@ -38,7 +38,7 @@ TABLES = {
     "false without a type": (dict[str, Any], {"b": False}, ["a"]),
     "a string that looks typed": (dict[str, Any], {"b": "false"}, ["a"]),
     "a nested table without a type": (dict[str, Any], {"b": {"c": "d"}}, ["a"]),
-    "a boolean that 0.16 would read as text": (dict[str, bool | str], {"b": False}, ["a"]),
+    "a boolean whose type also allows text": (dict[str, bool | str], {"b": False}, ["a"]),
     "typed booleans": (dict[str, bool], {"b": False}, ["a/b"]),
     "an OrderedDict": (OrderedDict[str, str], UNSORTED, ["a"]),
     "an OrderedDict in byte order": (OrderedDict[str, str], SORTED, ["a"]),
