@@ -6,6 +6,7 @@ import json
 import os
 import pty
 import re
+import socket
 import subprocess
 import sys
 from urllib.request import urlopen
@@ -126,10 +127,17 @@ def test_prometheus_scrapes_with_the_lines_for_https_and_authentication(secured,
 
 
 def health_check(secured, code, node):
-    """Return the exit code of the health check of a container, whose node has another port here."""
+    """Return the exit code of the health check of a container, whose node has another port here.
+
+    The check runs behind a proxy that refuses all connections, because Docker copies its proxy variables into each container.
+    """
     assert "11000" in code
     code = code.replace("11000", str(node.http_port)).replace("/etc/hraft/ca.pem", secured.ca)
-    return subprocess.run([sys.executable, "-c", code], timeout=PATIENCE_SECONDS).returncode
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        proxy = f"http://127.0.0.1:{refusing.getsockname()[1]}"
+        environment = {**os.environ, "http_proxy": proxy, "https_proxy": proxy, "no_proxy": "127.0.0.1"}
+        return subprocess.run([sys.executable, "-c", code], env=environment, timeout=PATIENCE_SECONDS).returncode
 
 
 def test_the_health_checks_of_the_containers(cluster):
