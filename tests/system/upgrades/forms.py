@@ -15,14 +15,17 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from hraft.auth.users import hash_password
+
 #: Times to live are whole hours, so that nothing expires, and the remaining time is the same after rounding.
 HOUR_SECONDS = 3600
 GRANTED_SECONDS = 10 * HOUR_SECONDS
 EXPIRING_SECONDS = 20 * HOUR_SECONDS
 #: The keys without a time to live. Those with True have the granted lease.
 PLAIN_KEYS = (("a/b", "text", False), ("b", "2", False), ("c", "1", True))
-#: A hash with few rounds, which no password matches.
-PASSWORD_HASH = "scrypt$10$1$1$" + "A" * 12 + "$" + "B" * 24
+OLD_PASSWORD = "sesame street"
+#: A hash with few rounds, so that logins are quick.
+PASSWORD_HASH = hash_password(OLD_PASSWORD.encode(), log_n=10)
 
 
 @dataclass(frozen=True)

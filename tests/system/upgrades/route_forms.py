@@ -3,7 +3,7 @@
 from base64 import b64encode
 
 from hraft.auth.users import hash_token, id_of_token
-from tests.system.upgrades.forms import HOUR_SECONDS, PASSWORD_HASH, Form, Request
+from tests.system.upgrades.forms import HOUR_SECONDS, OLD_PASSWORD, PASSWORD_HASH, Form, Request
 
 _KEYED = {"Idempotency-Key": "<session>/1"}
 _LINES = {"Accept": "application/x-ndjson"}
@@ -113,10 +113,11 @@ _LEASES = {
     "list locks": _get(f"/v1/locks?prefix=L&limit=1&{_STALE}"),
 }
 
+_WITH_PASSWORD = {"Authorization": "Basic " + _base64(f"ada:{OLD_PASSWORD}")}
 _NEW_USER = {"user": "web", "role": "write", "keys": [{"prefix": "a", "access": "read"}], "token_hashes": [hash_token("web")]}
 _USERS = {
     "own user": _get("/v1/user", _AS_ADA),
-    "own password": _send("PUT", "/v1/user/password", {"password": _PASSWORD}, _AS_ADA),
+    "own password": _send("PUT", "/v1/user/password", {"password": _PASSWORD}, _WITH_PASSWORD),
     "list users": _get("/v1/users"),
     "add a user": _send("POST", "/v1/users", {**_NEW_USER, "password_hash": PASSWORD_HASH}),
     "add a user with a short password": _send("POST", "/v1/users", {**_NEW_USER, "password": "short"}),
