@@ -8,9 +8,14 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterable
+from typing import Any
+
+from msgspec import json
+
+from hraft.client.wire.messages import Request
 
 
-def check_write(endpoints: str, urls: Iterable[str]) -> None:
+def check_write(endpoints: str, urls: Iterable[str], request: Request) -> None:
     """Raise RuntimeError if a running test suite would write to another machine.
 
     `endpoints` is the value of HRAFT_ENDPOINTS that the client has read, and `urls` are the addresses in that value.
@@ -19,6 +24,8 @@ def check_write(endpoints: str, urls: Iterable[str]) -> None:
     if not getattr(sys.modules.get("unittest.signals"), "_results", None):
         return
     if os.environ.get("HRAFT_TEST_ENDPOINTS") == endpoints or _are_local(urls) or not _is_suite_running():
+        return
+    if request.path == "/v1/txn" and _only_reads(json.decode(request.body or b"{}")):
         return
     raise RuntimeError(
         f"a test would write to the cluster at {endpoints}, so the write was not sent: run the tests with pytest, which starts "
@@ -32,6 +39,11 @@ def _are_local(urls: Iterable[str]) -> bool:
     from hraft.net.addresses import Address, is_loopback
 
     return all(is_loopback(str(Address(urlsplit(url).hostname or "", 1))) for url in urls)
+
+
+def _only_reads(transaction: dict[str, Any]) -> bool:
+    operations = [*transaction.get("then", ()), *transaction.get("else", ())]
+    return all("get" in operation or ("txn" in operation and _only_reads(operation["txn"])) for operation in operations)
 
 
 def _is_suite_running() -> bool:
