@@ -92,7 +92,7 @@ class AnswerTests(TestCase):
         for data in (FOO, get("/key/foo", method="DELETE"), get("/key/foo?level=linearizable")):
             with self.subTest(data):
                 exchange = Exchange()
-                exchange.served.node.leads = False
+                exchange.served.node.leads = exchange.served.node.is_fresh = False
                 exchange.served.node.known_leader = FakeLeaderHint(http_address="h:1\r\nX-Evil: 1")
                 exchange.send(data)
                 self.assertNotIn(b"\r\nX-Evil", exchange.answers)

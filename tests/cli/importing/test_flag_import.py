@@ -148,7 +148,7 @@ def test_other_short_values_are_replaced(node, old, new):
 
 
 def test_prune_needs_the_prefix_of_the_provider(node):
-    node.set(stored := {"web/size": "20", "web/flags/old": "on"})
+    node.set(stored := {"web/size": "20", "web/flags/old": "on", "web/flags/beta": "off"})
     result, _ = node.imports(DOCUMENT, "--prefix", "web/", "--flags", "--prune")
     assert (2, stored) == (result.exit_code, node.values("web/"))
     node.imports(DOCUMENT, *FLAGS, "--prune")
