@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -40,6 +40,30 @@ def test_commands_work_on_a_follower_and_on_the_leader(cluster: ProcessCluster) 
         assert etcdctl(address, "member", "list").count("started") == 3
         # As text, etcdctl 3.4 writes this to stderr.
         assert '"health":true' in etcdctl(address, "endpoint", "health", "--write-out", "json")
+
+
+def test_an_election_has_one_leader_among_etcdctl_and_hraft(cluster: ProcessCluster) -> None:
+    [node] = cluster.start(1)
+    elect = [sys.executable, "-m", "hraft", "-e", node.http_address, "elect", "boss"]
+    with ExitStack() as stack:
+
+        def start(*words):
+            process = subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env={**os.environ, "ETCDCTL_API": "3"})
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            return process
+
+        etcd_candidate = start(*command(node.http_address, "elect", "boss", "go"))
+        assert etcd_candidate.stdout.readline().startswith("boss/")
+        observer = start(*elect, "--observe")
+        assert "go" in observer.stdout.readline()
+        assert 1 == start(*elect, "python", "--wait", "0").wait()
+
+        candidate = start(*elect, "python")
+        wait_until(lambda: "boss/leader-" in etcdctl(node.http_address, "get", "--prefix", "boss/"), "the candidate waits")
+        etcd_candidate.terminate()
+        assert "acquired" in candidate.stdout.readline()
+        assert "python" in observer.stdout.readline()
 
 
 def test_the_leader_is_killed(cluster: ProcessCluster) -> None:

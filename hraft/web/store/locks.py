@@ -5,7 +5,8 @@ Each client that holds or waits for a lock has a key with a lease (see `hraft.lo
 Clients get the lock in the order of the `create_revision` of their keys. For the lock NAME and the lease id 26, the key of a
 Python client or `hraft lock` is `NAME/lock-000000000000001a`. Its value is JSON that describes the client, with the maximum
 number of holders in `limit`, and it waits for older lock keys of both forms. The key of an etcd client is `NAME/1a`. Its value is
-empty, and it waits for every older key that begins with `NAME/`.
+empty, and it waits for every older key that begins with `NAME/`. The key of a Python candidate in an election is
+`NAME/leader-000000000000001a`, and it waits for the older keys of that form and of etcd clients.
 
 `GET /v1/leases` and `/v1/locks` accept `level=`. `/v1/locks` also accepts `prefix=` and `limit=`.
 """
@@ -147,6 +148,7 @@ def _listed(store: KeyValueStore, prefix: bytes, limit: int, has_waiters: bool) 
             long_queues.setdefault(lock, [first_key]).append(key)
         if number % STEP_KEYS_COUNT == 0:
             yield
+    yield from _merge_shared_names(store, first_keys, long_queues, pace)
     listed: list[tuple[bytes, Kind]] = []
     for kind, keys in first_keys.items():
         listed += [(name, kind) for name in (yield from _lowest(iter(keys), limit))]
@@ -162,6 +164,29 @@ def _listed(store: KeyValueStore, prefix: bytes, limit: int, has_waiters: bool) 
     document = _document_with_waiters if has_waiters else _document
     locks = yield from encoded_items(document(store, *holder) for holder in holders)
     return json_response(LocksDocument(locks, count, revision))
+
+
+def _merge_shared_names(
+    store: KeyValueStore,
+    first_keys: dict[Kind, dict[bytes, bytes]],
+    long_queues: dict[tuple[bytes, Kind], list[bytes]],
+    pace: _StepCounter,
+) -> Steps[None]:
+    """Merge an election and a lock with the same name if an etcd client is first in the lock, because only one can lead."""
+    for name in first_keys["election"].keys() & first_keys["lock"].keys():
+        election_keys = long_queues.get((name, "election"), [first_keys["election"][name]])
+        lock_keys = long_queues.get((name, "lock"), [first_keys["lock"][name]])
+        leaders = (yield from _queue(store, "election", election_keys, pace)).holders
+        holders = (yield from _queue(store, "lock", lock_keys, pace)).holders
+        if not leaders or not holders:
+            continue
+        _, key, lease = holders[0]
+        if key == b"%b/%x" % (name, lease):
+            older: Kind = "election" if leaders[0] < holders[0] else "lock"
+            younger: Kind = "lock" if older == "election" else "election"
+            long_queues[name, older] = election_keys + lock_keys
+            long_queues.pop((name, younger), None)
+            del first_keys[younger][name]
 
 
 def _candidates(store: KeyValueStore, prefix: bytes) -> Iterator[tuple[bytes, int]]:
