@@ -50,6 +50,15 @@ class EtcdCandidateTests(ClientTestCase):
         self.campaign_as_etcd()
         self.fails(LockTimeout, self.client.elect("boss").campaign("python", 0))
 
+    def test_an_observer_of_a_large_range_finds_each_waiting_etcd_candidate(self):
+        self.add_other_keys(120)
+        leases = [self.campaign_as_etcd(b"first"), self.campaign_as_etcd(b"second")]
+        self.begin(self.client.elect("boss").campaign("third"))
+        observed = self.observe()
+        for lease in leases:
+            self.cluster.apply(RevokeLease(lease))
+        self.assertEqual([b"first", b"second", b"third"], observed)
+
     def churn(self, random):
         """Let both kinds of candidate come and go. The oldest one that is left must be the only leader."""
         queue, leaders, observed = {}, [None], self.observe()
