@@ -18,6 +18,8 @@ PATTERNS: Final = Patterns(
     renewals=(
         # Matches a request that renews or revokes a lease, and a batch of such requests, which has `Priority: u=0`.
         rb"(?:POST|DELETE) /v1/(?:leases/\d|batch (?is:.{0,1000}\npriority: u=0))",
+        # A withdrawal revokes the leases of joins.
+        rb"POST /v1/sessions/\d+/withdraw[ ?]",
     ),
     guests=(
         # Health checks and monitoring are served even at the connection limit. Otherwise a node at its limit would be restarted,

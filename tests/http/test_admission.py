@@ -15,7 +15,7 @@ from hraft.kv.commands import GrantLease
 from hraft.server.process.memory_limit import MemoryShares
 from tests.support.full_nodes import FullNode
 from tests.support.grpc_cases import GrpcTestCase
-from tests.support.web_doubles import SiteHarness, get
+from tests.support.web_doubles import SiteHarness, get, post
 
 READ = b"GET /key/a?level=stale HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
@@ -30,6 +30,14 @@ def ask(served, request):
     client = served.connect()
     client.send(request)
     return client, client.received()
+
+
+def test_a_join_can_be_withdrawn_at_the_connection_limit():
+    """Otherwise its key would block the lock until its lease expires."""
+    served = SiteHarness(connections_count=1)
+    ask(served, READ)
+    assert b"too_many_connections" in ask(served, post(b"", path="/v1/sessions"))[1]
+    assert b"200 OK" in ask(served, post(b'{"serials":[1]}', path="/v1/sessions/1/withdraw"))[1]
 
 
 @pytest.mark.parametrize("standing", [SERVED, HOLDING])
