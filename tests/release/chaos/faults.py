@@ -177,9 +177,13 @@ def clock(stage: Stage) -> Fault:
 
 
 def upgrade(stage: Stage) -> Fault:
-    """Upgrade the cluster node by node from the release of --release, and then downgrade it again."""
+    """Upgrade all nodes but one from the release of --release, and then downgrade them again.
+
+    The remaining node keeps the feature level from rising, which would close the way back.
+    """
+    nodes = stage.chance.sample(stage.nodes, len(stage.nodes) - 1)
     for kind, source in (("upgrade", CURRENT_SOURCE), ("downgrade", stage.first_source)):
-        for node in stage.chance.sample(stage.nodes, len(stage.nodes)):
+        for node in stage.chance.sample(nodes, len(nodes)):
             while node not in stage.free():
                 yield 0.1
             with stage.taking([node]):

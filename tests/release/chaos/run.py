@@ -161,7 +161,7 @@ class Run:
     def _extension(self) -> tuple[list[str], float]:
         """Return what the run still lacks, and by how many seconds it may be extended for that."""
         if self._is_upgrade_unfinished():
-            return ["upgrade and downgrade of each node"], EXTRA_SECONDS * self._nodes_count
+            return ["upgrade and downgrade of the nodes"], EXTRA_SECONDS * self._nodes_count
         if self._python_clients is not None and (missing := self._python_clients.missing()):
             return missing, PYTHON_CLIENTS_EXTRA_SECONDS
         if missing := [kind for kind in self._kinds if kind not in self.stage.injected]:
@@ -231,7 +231,7 @@ class Run:
         begun = time.monotonic()
         violations = list(stage.violations)
         if self._is_upgrade_unfinished():
-            violations.append("the run ended before each node was upgraded and downgraded")
+            violations.append("the run ended before the nodes were upgraded and downgraded")
         if not ending.accepts_write(nodes, ending.SETTLE_SECONDS):
             seconds = f"{ending.SETTLE_SECONDS:g} s"
             violations.append(f"no write is acknowledged {seconds} after the last fault: {ending.describe(nodes)}")
