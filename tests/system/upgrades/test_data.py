@@ -3,14 +3,28 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from base64 import b64encode
+from pathlib import Path
 from typing import Any
 
 import pytest
 from click.testing import CliRunner
 
 from hraft.cli import main
-from tests.releases import ELAPSED_SECONDS, RELEASES, ask, contents, keys, releases_from, unpack_data
+from tests.releases import (
+    ELAPSED_SECONDS,
+    LEVEL_4,
+    PREVIOUS,
+    RELEASES,
+    ask,
+    contents,
+    keys,
+    releases_from,
+    unpack_data,
+    unpack_source,
+)
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
 
 pytestmark = pytest.mark.integration
@@ -239,3 +253,60 @@ def test_a_node_that_a_release_has_paused_serves_after_the_file_is_deleted(pause
     node.start().wait_until_started()
     status, _ = ask(node, token, "POST", "/v1/increment/counter")
     assert 200 == status
+
+
+@pytest.fixture(params=[LEVEL_4, *(name for name, release in RELEASES.items() if release.feature_level >= 4)])
+def level_4(cluster: ProcessCluster, request) -> tuple[Node, Path, dict[str, Any]]:
+    """Return a stopped node for the data of feature level 4, the folder of that data, and what it contains."""
+    folder = unpack_data(request.param, cluster.folder / "data")
+    node = cluster.node("--id", "k", "--auth", f"file:{folder / 'users'}", *PATIENT)
+    return node, folder, json.loads((folder / "expected.json").read_text("utf-8"))
+
+
+@pytest.mark.scenario("O15")
+def test_stored_tickets_can_be_withdrawn(level_4) -> None:
+    node, folder, expected = level_4
+    token, stored = expected["token"], expected["level_4"]
+    node.directory = folder / "level_4"
+    [snapshot] = (node.directory / "snapshots").glob("*.jsonl")
+    assert 2 == snapshot.read_bytes().count(b'"ticket":'), "the other two tickets are only in the log"
+    assert "valid" in run("log", "verify", str(node.directory))
+    node.start().wait_until_started()
+    for body, key in expected["withdrawn"]:
+        assert 400 <= ask(node, token, "POST", "/v1/txn", body, once=key)[0] < 500
+    assert stored == known(stored, contents(node, token))
+
+    for join in expected["joins"]:
+        client, serial, reply = join["client"], join["serial"], join["reply"]
+        assert reply == known(reply, ask(node, token, "POST", "/v1/txn", join["body"], once=f"{client}/{serial}")[1])
+        assert 1 == ask(node, token, "POST", f"/v1/sessions/{client}/withdraw", {"serials": [serial]})[1]["deleted"]
+        assert reply["results"][-1]["put"]["key"] not in [kv["key"] for kv in keys(node, token)]
+    assert [] == ask(node, token, "GET", "/v1/leases")[1]["leases"]
+
+
+@pytest.mark.scenario("O15")
+def test_a_restore_keeps_the_locks_and_drops_their_tickets(level_4) -> None:
+    node, folder, expected = level_4
+    token, stored = expected["token"], expected["level_4"]["kvs"]
+    run("restore", str(folder / "level_4_backup.jsonl"), str(node.directory), "--id", "k")
+    node.start().wait_until_started()
+    for join in expected["joins"]:
+        _, reply = ask(node, token, "POST", f"/v1/sessions/{join['client']}/withdraw", {"serials": [join["serial"]]})
+        assert 0 == reply["deleted"]
+    assert stored == known(stored, keys(node, token))
+
+
+@pytest.mark.scenario("O24")
+def test_the_previous_release_refuses_level_4_as_too_new_and_not_as_damaged(cluster: ProcessCluster, level_4) -> None:
+    node, folder, _ = level_4
+    node.directory = folder / "level_4"
+    node.release = unpack_source(PREVIOUS, cluster.folder / "release")
+    assert not node.comes_up()
+    restore = [sys.executable, "-m", "hraft", "restore", str(folder / "level_4_backup.jsonl"), str(folder / "restored")]
+    refused = subprocess.run(restore, env=node.environment(), cwd=node.release, capture_output=True, text=True)
+    assert 0 != refused.returncode
+    for message in (node.log(), refused.stderr):
+        assert "uses feature level 4, but this version of hraft supports only levels up to 3" in message
+        assert "damaged" not in message.replace(str(cluster.folder), "")
+    node.release = None
+    assert node.comes_up()
