@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from hashlib import sha256
 
 import pytest
@@ -83,6 +83,34 @@ def test_each_waits_for_the_other(cluster, kind):
             assert 0 == other.wait(PATIENCE_SECONDS)
             assert turn.result(PATIENCE_SECONDS) == lock.fence
             assert (kind == "curl") == (client.get("report") is not None)
+
+
+@needs_etcd
+@in_thread
+def test_both_releases_and_etcdctl_work_in_the_order_of_their_arrival(cluster):
+    """Each kind of client follows each other kind, and itself."""
+    [node], folder = cluster.start(1, "--inmem"), cluster.folder
+    # The start of Python takes long enough for a second holder to begin its work meanwhile.
+    (folder / "work").write_text(f'echo begin $1 >> log; "{sys.executable}" -c pass; echo end $1 >> log')
+    previous = {**cluster.environment, "PYTHONPATH": str(unpack_source(PREVIOUS, folder / "release"))}
+    ours = [sys.executable, "-m", "hraft", "-e", node.http_address, "lock", "nightly"]
+    etcdctl = command(node.http_address, "lock", "nightly")
+    new, old, etcd = (ours, cluster.environment), (ours, previous), (etcdctl, cluster.environment)
+    arrivals = [new, old, old, etcd, etcd, new, etcd, old, new]
+    with BlockingClient(node.http_address) as client, ExitStack() as stack:
+        processes = []
+        with client.lock("nightly", ttl_seconds=600):
+            for number, (words, environment) in enumerate(arrivals):
+                process = subprocess.Popen([*words, "sh", "work", str(number)], cwd=folder, env=environment)
+                processes.append(stack.enter_context(process))
+                stack.callback(process.kill)
+                wait_until(lambda: client.count("nightly/") == len(processes) + 1, "the client waits")
+            assert not (folder / "log").exists()
+        for process in processes:
+            assert 0 == process.wait(PATIENCE_SECONDS)
+        assert 0 == client.count("nightly/")
+    expected = [f"{step} {number}" for number in range(len(arrivals)) for step in ("begin", "end")]
+    assert expected == (folder / "log").read_text().splitlines()
 
 
 @needs_curl
