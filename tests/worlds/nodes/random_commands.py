@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import get_args
 
-from hraft.feature_level import FEATURE_LEVEL, JOURNAL_LEVEL
+from hraft.feature_level import FEATURE_LEVEL, JOIN_LEVEL, JOURNAL_LEVEL
 from hraft.kv.commands import (
     TO_THE_LAST,
     AdvanceTime,
@@ -26,6 +26,7 @@ from hraft.kv.commands import (
     GetRange,
     GrantLease,
     Increment,
+    Join,
     Once,
     OpenSession,
     Operation,
@@ -41,6 +42,7 @@ from hraft.kv.commands import (
     Simple,
     Target,
     Transaction,
+    Withdraw,
     encode_command,
     level_of,
 )
@@ -56,7 +58,7 @@ _USERS = ("ada", "web")
 _PASSWORD_HASH = "scrypt$10$1$1$" + "A" * 12 + "$" + "B" * 24
 _TOKEN_HASH = "sha256$" + "0" * 64
 #: An id that belongs to no lease and no session.
-_UNKNOWN_ID = 2**40
+UNKNOWN_ID = 2**40
 #: Roughly how many of the most recent leases, sessions and session writes are reused in new commands.
 _RECENT_COUNT = 4
 _DEPTH = 2
@@ -78,13 +80,19 @@ class RandomCommands:
         self._random = random
         self._keys = keys
         self._revision = 0
-        self._leases = [_UNKNOWN_ID]
+        self._leases = [UNKNOWN_ID]
         #: The most recent key that got a time to live, and the lease of that key. Commands use these two often,
         #: because they will soon expire together.
-        self._expiring_key, self._expiring_lease = keys[0], _UNKNOWN_ID
+        self._expiring_key, self._expiring_lease = keys[0], UNKNOWN_ID
         #: The highest serial number that was used in each session, by session id.
-        self._serials = {_UNKNOWN_ID: 0}
+        self._serials = {UNKNOWN_ID: 0}
         self._repeatable: list[Once] = []
+        #: The most recent joins in sessions. Some of them have not been sent yet.
+        self._joins: list[Once] = []
+        #: The most recent join that has succeeded in a session, with its key and its lease.
+        self._joined: tuple[Once, bytes, int] | None = None
+        #: The next commands for lock queues, which belong together.
+        self._planned: list[Command] = []
         #: For each user name, the index of the log entry that last set this user.
         self._user_indexes: dict[str, int] = {}
 
@@ -97,6 +105,10 @@ class RandomCommands:
         elif isinstance(result, Transacted):
             assert isinstance(simple, Transaction)
             self._remember_times_to_live(simple, result)
+            if simple.join and result.succeeded and isinstance(done := result.results[-1], PutDone):
+                self._leases.append(done.record.lease)
+                if isinstance(command, Once):
+                    self._joined = command, simple.join.key_of(done.record.lease), done.record.lease
         elif isinstance(result, SessionOpened):
             self._serials.setdefault(result.client, 0)
         elif isinstance(simple, SetUser) and isinstance(result, Written):
@@ -117,15 +129,15 @@ class RandomCommands:
         write that reuses the serial number of an earlier write.
         """
         random = self._random
+        if self.level >= JOIN_LEVEL and len(self._serials) > 1 and self._chance(0.25):
+            return self._command_for_queue()
         kind = random.random()
         if kind < 0.7 or len(self._serials) == 1:
             return self.simple()
         if kind < 0.76 and self._repeatable:
             once = random.choice(self._repeatable)
             return once if kind < 0.75 else Once(once.client, once.serial, self.simple())
-        client = self._recent(list(self._serials))
-        self._serials[client] += random.choice((1, 1, 2))
-        once = Once(client, self._serials[client], self.simple())
+        once = self._in_session(self.simple())
         self._repeatable = [*self._repeatable[-_RECENT_COUNT:], once]
         return once
 
@@ -152,11 +164,73 @@ class RandomCommands:
         if self.level >= JOURNAL_LEVEL:
             weights[lambda: EnableHistory(self._prefix(), pick((1, 2, 20)), pick((1_500, 8_000)))] = 5
             weights[lambda: EraseHistory(self._prefix())] = 2
+        if self.level >= JOIN_LEVEL:
+            weights[self._join] = 5
         while True:
             [draw] = random.choices(list(weights), list(weights.values()))
             command = draw()
             if level_of(command) <= self.level:
                 return command
+
+    def _in_session(self, command: Simple) -> Once:
+        client = self._recent(list(self._serials))
+        self._serials[client] += self._random.choice((1, 1, 2))
+        return Once(client, self._serials[client], command)
+
+    # --- lock queues -----------------------------------------------------------------------------
+
+    def _command_for_queue(self) -> Command:
+        """Return a join in a session, its retry or its withdrawal, or a write to the key of a join."""
+        if self._planned:
+            return self._planned.pop(0)
+        kind = self._random.random()
+        if kind < 0.4 or not self._joins:
+            join = self._in_session(self._join())
+            self._joins = [*self._joins[-_RECENT_COUNT:], join]
+            # If the withdrawal overtakes the join, the join is sent later, like a retry.
+            return self._withdrawal(join) if self._chance(0.25) else join
+        if kind < 0.65:
+            return self._withdrawal(self._recent(self._joins))
+        if kind < 0.8 or self._joined is None:
+            return self._recent(self._joins)
+        (join, key, lease), self._joined = self._joined, None
+        self._planned = [*self._disturbance(key, lease), join]
+        return self._planned.pop(0)
+
+    def _disturbance(self, key: bytes, lease: int) -> list[Command]:
+        """Return commands that change the key of a join, or end its lease."""
+        put_again = Transaction(then=(Put(key, b"", lease),))
+        last_write = Transaction(then=(Put(self._keys[0], b"1"), DeleteRange(key, ends_lease=lease)))
+        # With a second key, the lease can end some commands before the key of the join is deleted.
+        slow_end = Transaction(then=(Put(self._keys[0], b"1", lease), DeleteRange(self._keys[-1], ends_lease=lease)))
+        ways: list[list[Command]] = [
+            [Delete(key)],
+            [Delete(key), put_again],
+            [put_again],
+            [Set(key, b"")],
+            [last_write],
+            [slow_end],
+        ]
+        return self._random.choice(ways)
+
+    def _join(self) -> Transaction:
+        random, pick = self._random, self._random.choice
+        owner = "ada" if self._chance(0.7) else pick(_OWNERS)
+        join = Join(pick(self._keys) + b"/", pick(VALUES), random.randint(1, TTL_SECONDS), owner)
+        reads = tuple(self._read() for _ in range(pick((0, 1, 2))))
+        if self._chance(0.8):
+            return Transaction(then=(*reads, join))
+        return Transaction((self._compare(),), (*reads, join), (self._operation(depth=0),))
+
+    def _withdrawal(self, once: Once) -> Withdraw:
+        """Return a withdrawal of this join, and sometimes of other serial numbers. It usually has the owner of the join."""
+        assert isinstance(once.command, Transaction) and once.command.join
+        pick = self._random.choice
+        serials = [max(1, once.serial + self._random.randint(-4, 2)) for _ in range(pick((0, 0, 1, 3)))]
+        if self._chance(0.3):
+            serials += [other.serial for other in self._joins if other.client == once.client]
+        serials.insert(self._random.randint(0, len(serials)), once.serial)
+        return Withdraw(once.client, tuple(serials), once.command.join.owner if self._chance(0.75) else pick(_OWNERS))
 
     # --- transactions ----------------------------------------------------------------------------
 
@@ -195,10 +269,15 @@ class RandomCommands:
         if kind < 0.55:
             return self._put()
         if kind < 0.75:
-            return DeleteRange(self._key(), self._end(), chance(0.5))
+            ends_lease = self._lease() if self.level >= JOIN_LEVEL and chance(0.25) else 0
+            return DeleteRange(self._key(), self._end(), chance(0.5), ends_lease)
         if kind < 0.9 or not depth:
-            return GetRange(self._key(), self._end(), self._random.choice((None, 1, 2)), chance(0.3))
+            return self._read()
         return self._any_transaction(depth - 1)
+
+    def _read(self) -> GetRange:
+        from_end = self.level >= JOIN_LEVEL and self._chance(0.4)
+        return GetRange(self._key(), self._end(), self._random.choice((None, 1, 2)), self._chance(0.3), from_end)
 
     def _put(self) -> Put:
         """Return a `Put` whose fields are chosen independently of each other, except that `owner` needs `ttl_seconds`.
@@ -250,9 +329,9 @@ class RandomCommands:
     def _lease(self) -> int:
         return self._expiring_lease if self._chance(0.4) else self._recent(self._leases)
 
-    def _recent(self, ids: Sequence[int]) -> int:
-        """Return one of the last few ids in `ids`, usually the very last."""
-        return ids[-1] if self._chance(0.7) else self._random.choice(ids[-_RECENT_COUNT:])
+    def _recent[T](self, items: Sequence[T]) -> T:
+        """Return one of the last few items, usually the very last."""
+        return items[-1] if self._chance(0.7) else self._random.choice(items[-_RECENT_COUNT:])
 
     def _remember_times_to_live(self, transaction: Transaction, done: Transacted | TransactionDone) -> None:
         for operation, result in zip(transaction.then if done.succeeded else transaction.otherwise, done.results, strict=True):

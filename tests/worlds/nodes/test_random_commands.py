@@ -17,6 +17,8 @@ pytestmark = pytest.mark.integration
 
 #: The store sets the first, and the decoder always sets the second.
 NOT_IN_COMMANDS = {"User.index is not 0", "Once.line is b''"}
+#: The types allow these, but the decoder rejects them.
+MISPLACED = {"Transaction.otherwise has a Join", "Once.command has a Withdraw"}
 
 
 def applied(count):
@@ -36,7 +38,7 @@ def test_everything_declared_is_drawn():
     for command, result, _ in applied(6_000):
         if not isinstance(result, NotDone):
             found.update(found_in(command, "the log"))
-    assert NOT_IN_COMMANDS == set(declared(Command, "the log", set())) - found
+    assert NOT_IN_COMMANDS | MISPLACED == set(declared(Command, "the log", set())) - found
 
 
 def test_a_new_field_is_missed():
