@@ -14,6 +14,7 @@ from urllib.parse import quote
 
 from msgspec.structs import asdict
 
+from hraft.feature_level import PEER_LEVEL, SUPPORTED_LEVEL
 from hraft.http.problems import Problem
 from hraft.kv import commands
 from hraft.kv.commands import GrantLease, Once, OpenSession, Put, RaiseRevision, SetUser, Transaction, encode_command
@@ -23,12 +24,14 @@ from hraft.kv.users import User
 from hraft.web.store.transactions import transaction_of
 from tests.support.declared_commands import declared, found_in
 from tests.system.upgrades.forms import EXPIRING_SECONDS, GRANTED_SECONDS, HOUR_SECONDS, PLAIN_KEYS, Form, Request
-from tests.worlds.nodes.random_commands import RandomCommands
+from tests.worlds.nodes.random_commands import UNKNOWN_ID, RandomCommands
 
 #: No request causes these commands: the leader writes them by its clock.
 OF_THE_LEADER = (commands.AdvanceTime, commands.ExpireLeases)
+#: The prepared state has no journals, and `Sender` does not erase them. `ROUTE_FORMS` has the requests for these commands.
+OF_JOURNALS = (commands.EnableHistory, commands.EraseHistory)
 #: The routes of these commands support no Idempotency-Key.
-WITHOUT_SESSION = (commands.Compact, commands.RemoveUser, commands.RenewLease, RaiseRevision, SetUser)
+WITHOUT_SESSION = (commands.Compact, commands.RemoveUser, commands.RenewLease, RaiseRevision, SetUser, commands.Withdraw)
 
 _DRAWN_COUNT = 3_000
 #: The revision before the prepared keys, and the ids in the store that the generator sees.
@@ -54,28 +57,41 @@ class Generated(NamedTuple):
 
 @cache
 def generated() -> tuple[Generated, ...]:
-    """Return few commands that together have all traits of those that were drawn."""
-    generator, store = RandomCommands(Random(1), sets_time=False), KeyValueStore()
+    """Return few commands that together have all traits of those that were drawn.
+
+    A mixed cluster refuses the commands above `PEER_LEVEL`. So these are only kept for traits that no other command has.
+    """
+    kept, covered = [], set()
+    for level in (PEER_LEVEL, SUPPORTED_LEVEL):
+        drawn = _drawn(level)
+        while drawn := [each for each in drawn if each.traits - covered]:
+            kept.append(max(drawn, key=lambda each: len(each.traits - covered)))
+            covered |= kept[-1].traits
+    return tuple(kept)
+
+
+def _drawn(level):
+    generator, store = RandomCommands(Random(1), level=level, sets_time=False), KeyValueStore()
     for index, command in _PREPARATION.items():
         generator.applied(index, command, store.apply(index, encode_command(command)))
     lines = list(store.snapshot())
-    drawn = [_examined(command, lines) for command in (generator.command() for _ in range(_DRAWN_COUNT)) if _has_request(command)]
-    kept, covered = [], set()
-    while drawn := [each for each in drawn if each.traits - covered]:
-        kept.append(max(drawn, key=lambda each: len(each.traits - covered)))
-        covered |= kept[-1].traits
-    return tuple(kept)
+    return [_examined(command, lines) for command in (generator.command() for _ in range(_DRAWN_COUNT)) if _has_request(command)]
 
 
 def _has_request(command):
     """Programs can submit more than the HTTP API accepts, such as a put with both a lease and a time to live."""
     simple = command.command if isinstance(command, Once) else command
+    # The store ignores an unknown id in these two places, but the API refuses an id that lies in the future.
+    if isinstance(simple, commands.Withdraw) and simple.client == UNKNOWN_ID:
+        return False
     if isinstance(simple, Transaction):
+        if any(getattr(each, "ends_lease", 0) == UNKNOWN_ID for each in commands.operations_of(simple)):
+            return False
         try:
             transaction_of(re.sub(r'"<[^>]*>"', "1", json.dumps(_transaction(**asdict(simple)))).encode())
         except Problem:
             return False
-    return not isinstance(simple, OF_THE_LEADER) and (simple is command or not isinstance(simple, WITHOUT_SESSION))
+    return not isinstance(simple, OF_THE_LEADER + OF_JOURNALS) and (simple is command or not isinstance(simple, WITHOUT_SESSION))
 
 
 def _examined(command, lines):
@@ -142,6 +158,18 @@ def _increment(key, amount, ttl_seconds, owner):
     return {"increment": {"key_base64": _base64(key), "by": amount, **_given(ttl=ttl_seconds * HOUR_SECONDS)}}
 
 
+def _join(prefix, value, ttl_seconds, owner):
+    return {"join": {"prefix_base64": _base64(prefix), "value_base64": _base64(value), "ttl": ttl_seconds * HOUR_SECONDS}}
+
+
+def _delete(start, end, wants_previous, ends_lease):
+    return {"delete": {**_range(start, end), **_given(prev=wants_previous, ends_lease=_id(ends_lease))}}
+
+
+def _get(start, end, limit, keys_only, from_end):
+    return {"get": {**_range(start, end), **_given(limit=limit, keys_only=keys_only, from_end=from_end)}}
+
+
 def _transaction(compare, then, otherwise):
     branches = ([_OPERATIONS[type(each)](**asdict(each)) for each in branch] for branch in (then, otherwise))
     return {"compare": [_compare(**asdict(each)) for each in compare], **dict(zip(("then", "else"), branches, strict=True))}
@@ -150,10 +178,9 @@ def _transaction(compare, then, otherwise):
 _OPERATIONS = {
     Put: _put,
     commands.Increment: _increment,
-    commands.DeleteRange: lambda start, end, wants_previous: {"delete": {**_range(start, end), **_given(prev=wants_previous)}},
-    commands.GetRange: lambda start, end, limit, keys_only: {
-        "get": {**_range(start, end), **_given(limit=limit, keys_only=keys_only)}
-    },
+    commands.Join: _join,
+    commands.DeleteRange: _delete,
+    commands.GetRange: _get,
     Transaction: lambda **fields: {"txn": _transaction(**fields)},
 }
 
@@ -204,6 +231,10 @@ _FORMS = {
     commands.CloseSession: lambda client: (
         Request("DELETE", f"/v1/sessions/{_id(client)}"),
         Request("PUT", "/v1/kv/b", b"", {"Idempotency-Key": f"{_id(client)}/1000000"}),
+    ),
+    commands.Withdraw: lambda client, serials, owner: (
+        Request("POST", f"/v1/sessions/{_id(client)}/withdraw", {"serials": serials}),
+        Request("PUT", "/v1/kv/b", b"", {"Idempotency-Key": f"{_id(client)}/{serials[0]}"}),
     ),
     SetUser: _set_user,
     commands.RemoveUser: lambda user: (Request("DELETE", f"/v1/users/{user}"),),

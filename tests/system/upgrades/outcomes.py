@@ -3,7 +3,7 @@
 import http.client
 import json
 import re
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from contextlib import closing
 from dataclasses import replace
 from typing import Any, NamedTuple
@@ -140,6 +140,7 @@ class Sender:
 
     def _comparable(self, part, name=""):
         if isinstance(part, dict):
+            part = _without_lease_in_key(part)
             return {name: self._comparable(value, name) for name, value in sorted(part.items()) if name not in _IGNORED}
         if isinstance(part, list):
             return [self._comparable(item, name) for item in part]
@@ -177,6 +178,18 @@ class Sender:
         if response.status == 307:
             return self._send(request, urlsplit(response.headers["Location"]).port)
         return response.status, _decoded(body)
+
+
+def _without_lease_in_key(document):
+    """Remove the lease id from the key of a join, because ids differ between clusters."""
+    if not isinstance(document.get("lease"), int):
+        return document
+    suffix = b"%016x" % document["lease"]
+    if "key_base64" in document:
+        return {**document, "key_base64": b64encode(b64decode(document["key_base64"]).removesuffix(suffix)).decode()}
+    if "key" in document:
+        return {**document, "key": document["key"].removesuffix(suffix.decode())}
+    return document
 
 
 def _connection(port):

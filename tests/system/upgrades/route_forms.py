@@ -113,6 +113,20 @@ _LEASES = {
     "list locks": _get(f"/v1/locks?prefix=L&limit=1&{_STALE}"),
 }
 
+_JOIN = {"then": [{"join": {"prefix": "L/lock-", "value": "me", "ttl": HOUR_SECONDS}}]}
+_WITHDRAWAL = _send("POST", "/v1/sessions/<session>/withdraw?redirect", {"serials": [1]})
+#: The first request of each of these forms needs a feature level that the previous release does not support.
+NEW_LEVEL_FORMS = {
+    "join a queue": _twice("POST", "/v1/txn", _JOIN),
+    "withdraw a join and retry it": _send("POST", "/v1/txn", _JOIN, _KEYED)
+    + _WITHDRAWAL
+    + _send("POST", "/v1/txn", _JOIN, _KEYED),
+    "withdraw a join before it arrives": _WITHDRAWAL + _send("POST", "/v1/txn", _JOIN, _KEYED),
+    "end a lease with a write": _txn(_put("new"), {"delete": {"key": "c", "ends_lease": "<granted>"}}),
+    "end the lease of a ttl with a write": _txn({"delete": {"key": "b", "ends_lease": "<expiring>"}}),
+    "read from the end with a write": _txn({"get": {"prefix": "a", "limit": 1, "from_end": True}}, _put("new")),
+}
+
 _WITH_PASSWORD = {"Authorization": "Basic " + _base64(f"ada:{OLD_PASSWORD}")}
 _NEW_USER = {"user": "web", "role": "write", "keys": [{"prefix": "a", "access": "read"}], "token_hashes": [hash_token("web")]}
 _USERS = {
@@ -212,4 +226,4 @@ _ETCD = {
     "etcd: read a role": _etcd("auth/role/get", {"role": "write"}),
 }
 
-ROUTE_FORMS: dict[str, Form] = {**_KEYS, **_LEASES, **_USERS, **_MEMBERS, **_NODE, **_ETCD}
+ROUTE_FORMS: dict[str, Form] = {**_KEYS, **_LEASES, **NEW_LEVEL_FORMS, **_USERS, **_MEMBERS, **_NODE, **_ETCD}

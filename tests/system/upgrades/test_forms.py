@@ -10,18 +10,18 @@ from hraft.etcd.gateway import EtcdApi
 from hraft.etcd.locks import LOCK_CALLS
 from hraft.etcd.service import CALLS, EtcdService
 from hraft.etcd.users import USER_CALLS
-from hraft.kv.commands import Command, EnableHistory, EraseHistory
+from hraft.kv.commands import Command
 from tests.support.declared_commands import declared
 from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness
-from tests.system.upgrades.generated_forms import OF_THE_LEADER, WITHOUT_SESSION, form_of, generated
+from tests.system.upgrades.generated_forms import OF_JOURNALS, OF_THE_LEADER, WITHOUT_SESSION, form_of, generated
 from tests.system.upgrades.route_forms import ROUTE_FORMS
 
 pytestmark = pytest.mark.integration
 
 #: The node sets these fields, or they are always set.
 NOT_FROM_REQUESTS = {"User.index is not 0", "Once.line is not b''", "Put.only_live is not False"}
-#: Commands are generated only for the levels that a cluster reaches by itself. `ROUTE_FORMS` has the requests for these commands.
-OF_JOURNALS = (EnableHistory, EraseHistory)
+#: The type allows this, but the API and the decoder reject it.
+MISPLACED = {"Transaction.otherwise has a Join"}
 #: Only the dashboard of the same version uses this route, and other nodes take no part in it.
 OWN_PAGE_ONLY = "/dashboard/locks"
 ETCD_MESSAGES = {call.name: call.message for call in (*CALLS, *USER_CALLS, *LOCK_CALLS)}
@@ -31,7 +31,7 @@ def test_each_command_and_field_is_in_a_generated_form():
     not_generated = {trait for kind in (*OF_THE_LEADER, *OF_JOURNALS) for trait in declared(kind, "the log", set())}
     in_no_session = {f"Once.command has a {kind.__name__}" for kind in (*OF_THE_LEADER, *OF_JOURNALS, *WITHOUT_SESSION)}
     missing = set(declared(Command, "the log", set())).difference(*(each.traits for each in generated()))
-    assert NOT_FROM_REQUESTS == missing - not_generated - in_no_session
+    assert NOT_FROM_REQUESTS | MISPLACED == missing - not_generated - in_no_session
 
 
 def test_each_generated_command_has_a_form():

@@ -1,6 +1,7 @@
 """Each form of request, at each pair of a receiver and a leader, in a cluster with nodes of the previous release and this one.
 
-The outcome is that of a cluster of this version, or a refusal that has changed nothing.
+The outcome is that of a cluster of this version, or a refusal that has changed nothing. Exactly those forms are refused that
+need a feature level above that of the previous release.
 Calls over gRPC are not sent: they make the same plans as those of etcd's gateway.
 """
 
@@ -9,18 +10,24 @@ from contextlib import closing
 import pytest
 
 from hraft.auth.users import hash_token, line_of
+from hraft.feature_level import PEER_LEVEL
+from hraft.kv.commands import level_of
 from hraft.kv.users import User
 from tests.releases import PREVIOUS, ask, unpack_source
 from tests.support.processes import PATIENT, ProcessCluster, wait_until
 from tests.system.upgrades.generated_forms import form_of, generated
 from tests.system.upgrades.outcomes import ROOT_TOKEN, Sender
-from tests.system.upgrades.route_forms import ROUTE_FORMS
+from tests.system.upgrades.route_forms import NEW_LEVEL_FORMS, ROUTE_FORMS
 
 pytestmark = pytest.mark.integration
 
 
 def all_forms():
     return {**ROUTE_FORMS, **{repr(each.command): form_of(each.command) for each in generated()}}
+
+
+def names_of_new_level():
+    return {*NEW_LEVEL_FORMS, *(repr(each.command) for each in generated() if level_of(each.command) > PEER_LEVEL)}
 
 
 def options(folder):
@@ -50,6 +57,12 @@ def is_upgrade_needed(status, body):
     return is_etcd_error or (status, body.get("code")) == (409, "upgrade_needed")
 
 
+def is_refused_by_leader(status, body):
+    """A follower gets only the text of the leader's UpgradeNeeded, and reports it as a bad command."""
+    code = body.get("code") if isinstance(body, dict) else None
+    return (status, code) == (400, "bad_command") or is_upgrade_needed(status, body)
+
+
 def is_unsupported(status, body):
     """Return whether an earlier release does not know a route, a parameter or a field, or its leader refuses the command."""
     code = body.get("code") if isinstance(body, dict) else "not_found"
@@ -72,6 +85,10 @@ def test_the_generated_forms_succeed_if_their_commands_do(expected):
     assert {} == {name: expected[name].responses for name in accepted if expected[name].responses[0][0] >= 300}
 
 
+def test_the_forms_of_the_new_level_succeed_in_an_upgraded_cluster(expected):
+    assert dict.fromkeys(NEW_LEVEL_FORMS, 200) == {name: expected[name].responses[0][0] for name in NEW_LEVEL_FORMS}
+
+
 @pytest.mark.scenario("O15")
 def test_each_form_has_the_new_outcome_or_is_refused(cluster, expected, tmp_path):
     shared = options(tmp_path)
@@ -87,23 +104,28 @@ def test_each_form_has_the_new_outcome_or_is_refused(cluster, expected, tmp_path
         "new to itself": (new, new),
     }
     forms, differences = all_forms(), {}
+    refused = {pair: set() for pair in pairs}
     with closing(Sender(old)) as sender:
         for pair, (receiver, leader) in pairs.items():
             make_leader(leader, cluster.nodes)
             sender.use_leader(leader)
-            refused = []
             for name, form in forms.items():
                 responders = (receiver, leader) if "redirect" in form[0].path else (receiver,)
-                is_refusal = is_unsupported if old in responders else is_upgrade_needed
+                if old in responders:
+                    is_refusal = is_unsupported
+                elif leader in responders:
+                    is_refusal = is_upgrade_needed
+                else:
+                    is_refusal = is_refused_by_leader
                 outcome = sender.outcome(form, receiver, is_refusal)
                 if outcome == expected[name]:
                     continue
                 if is_refusal(*outcome.responses[0]) and outcome.state == sender.prepared_state:
-                    refused.append(name)
+                    refused[pair].add(name)
                 else:
                     differences[pair, name] = outcome
-            assert [] == refused, pair
     reports = [
         f"{pair}: {name}\n  expected: {expected[name]}\n  found:    {outcome}" for (pair, name), outcome in differences.items()
     ]
     assert not reports, "\n".join(reports)
+    assert dict.fromkeys(pairs, names_of_new_level()) == refused
