@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from hraft.errors import ChangeRefused
-from hraft.feature_level import JOURNAL_LEVEL
+from hraft.feature_level import JOIN_LEVEL, JOURNAL_LEVEL
 from hraft.kv.store import KeyValueStore
 from hraft.node.health import STATE_DIFFERS
 from hraft.peers.interface import ChunkEnvelope
@@ -280,17 +280,25 @@ class _Checked:
     new_configuration_index: int = 0
 
 
-def has_journal_data(command: bytes) -> bool:
-    """Return whether a store command needs `JOURNAL_LEVEL`. This avoids the store's own check, which is under test."""
-    return any(marker in command for marker in (b'"by":', b'"history_enable"', b'"history_erase"'))
+def needed_level(command: bytes) -> int:
+    """Return the feature level that a store command needs, or 0 if that is below `JOURNAL_LEVEL`.
+
+    This avoids the store's own check, which is under test.
+    """
+    if any(marker in command for marker in (b'"op":"join"', b'"serials":', b'"ends_lease":', b'"from_end":')):
+        return JOIN_LEVEL
+    if any(marker in command for marker in (b'"by":', b'"history_enable"', b'"history_erase"')):
+        return JOURNAL_LEVEL
+    return 0
 
 
 def _check_feature_level(node: SimulatedNode, before: list[Entry], entry: Entry) -> None:
     """Check that the entries `before` in the node's log allow the feature level of `entry`."""
-    if entry.configuration is not None or not has_journal_data(entry.command) or type(node.state_machine) is not KeyValueStore:
+    level = needed_level(entry.command)
+    if entry.configuration is not None or not level or type(node.state_machine) is not KeyValueStore:
         return
     configurations = (each.configuration for each in (node.state.snapshot, *before) if each is not None)
-    if not any(each is not None and each.feature_level >= JOURNAL_LEVEL for each in configurations):
+    if not any(each is not None and each.feature_level >= level for each in configurations):
         raise Violation("a command follows the entry of its feature level", f"{node.node_id} has {entry}")
 
 

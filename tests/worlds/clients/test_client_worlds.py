@@ -31,6 +31,21 @@ def test_every_job_passes_its_checks_under_every_fault(way, first):
     assert {f"the fault {fault.kind}" for fault in faults} <= set(result.marks)
 
 
+def test_locks_and_jobs_work_before_and_after_a_leader_crashes_while_it_raises_the_level():
+    jobs = tuple(Job(program, kind) for program in range(PROGRAMS_COUNT) for kind in ("lock", "once"))
+
+    result = run(Plan(0, 3, "all", (), jobs, has_upgrade=True))
+
+    assert result.rule == "", f"{result.last_events}\n{result.detail}"
+    assert set() == {
+        "a lock fell back to a grant and a put",
+        "a leader crashed while it raised the level",
+        "the feature level was raised",
+        "a join has granted a lease",
+        "a last write has ended its lease",
+    } - set(result.marks)
+
+
 def test_a_seed_has_the_same_events_in_a_process_with_other_string_hashes():
     command = [sys.executable, "-m", "tests.worlds", "--clients", "--seed", "3"]
 

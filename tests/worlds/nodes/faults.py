@@ -230,13 +230,13 @@ def crash(world: CheckedWorld, random: Random) -> None:
     """Kill one node, or cut the power of its machine."""
     up = world.up()
     if up:
-        _crash(world, random, random.choice(up))
+        crash_node(world, random, random.choice(up))
 
 
 def crash_leader(world: CheckedWorld, random: Random) -> None:
     leader = world.leader()
     if leader is not None:
-        _crash(world, random, leader)
+        crash_node(world, random, leader)
 
 
 def crash_after_save(world: CheckedWorld, random: Random) -> None:
@@ -252,7 +252,7 @@ def crash_after_save(world: CheckedWorld, random: Random) -> None:
             before = node.state.persistence.persisted_hard_state
             if not wants_vote or (save.hard_state != before and save.hard_state.voted_for is not None):
                 world.pending_faults.after_save = None
-                world.clock.schedule(0.0, None, _crash, (world, random, node))
+                world.clock.schedule(0.0, None, crash_node, (world, random, node))
 
     world.pending_faults.after_save = fault
 
@@ -264,7 +264,7 @@ def crash_new_leader(world: CheckedWorld, random: Random) -> None:
     """
 
     def crash_or_isolate(node: SimulatedNode) -> None:
-        fault = _crash if random.random() < 0.6 else _isolate
+        fault = crash_node if random.random() < 0.6 else _isolate
         world.clock.schedule(random.choice((0.001, 0.01, 0.1)) * random.random(), None, fault, (world, random, node))
 
     world.pending_faults.after_election = crash_or_isolate
@@ -274,7 +274,7 @@ def crash_after_answer(world: CheckedWorld, random: Random) -> None:
     """Crash or isolate the leader just after the next acknowledged write, when followers may still lack the commit index."""
 
     def crash_or_isolate(node: SimulatedNode) -> None:
-        world.clock.schedule(0.0, None, _crash if random.random() < 0.6 else _isolate, (world, random, node))
+        world.clock.schedule(0.0, None, crash_node if random.random() < 0.6 else _isolate, (world, random, node))
 
     world.pending_faults.after_acknowledgement = crash_or_isolate
 
@@ -353,7 +353,7 @@ def pause_all(world: CheckedWorld, random: Random) -> None:
     _pause(world, random, world.up())
 
 
-def _crash(world: CheckedWorld, random: Random, node: SimulatedNode) -> None:
+def crash_node(world: CheckedWorld, random: Random, node: SimulatedNode) -> None:
     node.crash(world.shape.loss_chance if random.random() < 0.7 else 0.0)
     down_seconds = random.choice((0.1, 1.0, 10.0)) * random.uniform(0.5, 2.0)
     world.clock.schedule(down_seconds, None, start, (world, random, node))
@@ -493,7 +493,7 @@ def missing_files(world: CheckedWorld, random: Random) -> None:
         return
     node, is_running = random.choice(up), random.random() < 0.5
     if not is_running:
-        _crash(world, random, node)
+        crash_node(world, random, node)
     segments = [path for path in node.disk.contents() if "/log/" in path and path.endswith(".jsonl")]
     if not segments:
         return
