@@ -200,7 +200,8 @@ class RandomCommands:
     def _disturbance(self, key: bytes, lease: int) -> list[Command]:
         """Return commands that change the key of a join, or end its lease."""
         put_again = Transaction(then=(Put(key, b"", lease),))
-        last_write = Transaction(then=(Put(self._keys[0], b"1"), DeleteRange(key, ends_lease=lease)))
+        other_end = DeleteRange(self._keys[-1], ends_lease=self._random.choice(self._leases[-_RECENT_COUNT:]))
+        last_write = Transaction(then=(Put(self._keys[0], b"1"), other_end, DeleteRange(key, ends_lease=lease)))
         # With a second key, the lease can end some commands before the key of the join is deleted.
         slow_end = Transaction(then=(Put(self._keys[0], b"1", lease), DeleteRange(self._keys[-1], ends_lease=lease)))
         ways: list[list[Command]] = [

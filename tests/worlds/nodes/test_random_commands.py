@@ -35,7 +35,7 @@ def applied(count):
 def test_everything_declared_is_drawn():
     """Each command, operation and field, at each place where it may stand. Commands that the store refuses do not count."""
     found = set()
-    for command, result, _ in applied(6_000):
+    for command, result, _ in applied(12_000):
         if not isinstance(result, NotDone):
             found.update(found_in(command, "the log"))
     assert NOT_IN_COMMANDS | MISPLACED == set(declared(Command, "the log", set())) - found
