@@ -53,8 +53,11 @@ class RollingUpgrade(Observer):
     def start(self, seconds: float, restart: Callable[[SimulatedNode], None]) -> None:
         """Upgrade all nodes within `seconds`. `restart` must crash a node at once, and start it again later."""
         self._restart = restart
-        for node in self._world.nodes.values():
-            self._world.clock.schedule(self._random.uniform(0.2, 1.0) * seconds, None, self._upgrade, (node,))
+        old = [node for node in self._world.nodes.values() if node.supported_level < SUPPORTED_LEVEL]
+        for node in old:
+            # The last node comes much later, so that an upgraded leader has to wait for it.
+            share = self._random.uniform(0.7, 1.0) if node is old[-1] else self._random.uniform(0.1, 0.4)
+            self._world.clock.schedule(share * seconds, None, self._upgrade, (node,))
 
     def stop(self) -> None:
         """Crash no more nodes."""
