@@ -14,8 +14,9 @@ from hraft.client.wire.encoding import range_query
 
 #: Part of the names of election keys. It differs from that of lock keys, so a lock and an election can have the same name.
 KIND = "leader"
-#: If the range of an election has at most this many keys, one request reads them all.
-_FEW_KEYS_COUNT = 100
+#: If the range of an election has at most this many keys, one request reads them all. The number is small, because that request
+#: also returns the values of any application keys in the range.
+_FEW_KEYS_COUNT = 10
 
 
 class Candidates:
@@ -49,7 +50,6 @@ class Candidates:
                 pairs, self._revision = [pair for pair in page.pairs if self._is_candidate(pair)], page.revision
             else:
                 pairs, self._revision = await self._read_large_range()
-                self._is_complete = False
         except Forbidden:
             self._start = self._prefix
             pairs, self._revision = await read_queue(self._client, self._prefix)
@@ -60,6 +60,7 @@ class Candidates:
         while True:
             queue, revision = await read_queue(self._client, self._prefix)
             entries, _ = await self._etcd.read(queue[0].key if queue else None)
+            self._is_complete = not entries and self._etcd.has_few_keys
             oldest = _oldest([*queue, *entries])
             if oldest is None:
                 return [], revision

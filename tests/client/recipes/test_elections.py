@@ -123,7 +123,8 @@ class TermTests(ClientTestCase):
         self.assertRaises(LockLost, getattr, self.earlier, "fence")
         for call in (self.earlier.put("plan", "old"), self.earlier.txn([]), self.earlier.proclaim("old")):
             self.fails(LockLost, call)
-        self.done(self.earlier.resign())
+        with self.assertLogs("hraft", "WARNING"):
+            self.done(self.earlier.resign())
         self.done(later.put("plan", "new"))
         self.done(self.election.proclaim("still me"))
         self.assertEqual(b"new", self.done(self.client.get("plan")).value)

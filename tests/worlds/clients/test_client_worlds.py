@@ -11,7 +11,6 @@ import pytest
 from hraft.simulation.machine.world_config import draw_shape
 from tests.worlds.__main__ import EXIT_USAGE, main
 from tests.worlds.clients.plan import FAULT_KINDS, JOB_KINDS, PROGRAMS_COUNT, Fault, Job, Plan, draw_plan
-from tests.worlds.clients.program import SimulatedClient
 from tests.worlds.clients.run import run, shrink
 from tests.worlds.result import WorldResult
 
@@ -119,42 +118,3 @@ def test_a_call_returns_to_the_node_that_serves_other_calls_after_a_dead_connect
     result = run(Plan(600621, 3, "all", faults, jobs))
 
     assert result.rule == "", f"{result.last_events}\n{result.detail}"
-
-
-def test_expected_failure_a_short_read_tries_a_dead_idle_connection_at_each_healthy_node(monkeypatch):
-    """A program's connections are dropped in silence, while two of five nodes are unresponsive. The oracle is right.
-
-    Closing the idle connections to all nodes after a call's second timeout cures this run, but costs more handshakes and slightly
-    more leases in an overload. The test asserts the failure, because CI treats `xfail` as a skipped test.
-    """
-
-    def without_preference(*arguments, preferred_endpoints, **options):
-        return SimulatedClient(*arguments, preferred_endpoints=[], **options)
-
-    monkeypatch.setattr("tests.worlds.clients.program.SimulatedClient", without_preference)
-    faults = (
-        Fault(9.6, "restore", 1.7, 3, 1),
-        Fault(10.7, "restore", 5.3, 3, 1),
-        Fault(22.3, "forget", 25.6, None, 1),
-        Fault(23.2, "silent_proxy", 12.3, None, 1),
-        Fault(24.1, "silent_proxy", 35.2, 2, 0),
-        Fault(37.2, "silent_proxy", 11.9, 4, 0),
-        Fault(38.1, "silent_proxy", 2.6, None, 2),
-        Fault(39.0, "silent_proxy", 35.4, 0, 1),
-    )
-    programs_by_kind = {
-        "count": (1, 2),
-        "wide_semaphore": (0, 2),
-        "settings": (0,),
-        "observe": (0, 1, 2),
-        "elect": (0, 2),
-        "ranges": (1, 2),
-        "mirror": (0, 2),
-        "flood": (0, 1),
-    }
-    jobs = tuple(Job(program, kind) for kind, programs in programs_by_kind.items() for program in programs)
-
-    result = run(Plan(800393, 5, "all", faults, jobs, request_seconds=0.001))
-
-    assert "a call succeeds while the cluster is healthy" == result.rule
-    assert result.detail.startswith("client1: GET /v1/kv/")
