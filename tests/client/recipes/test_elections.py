@@ -122,7 +122,7 @@ class TermTests(ClientTestCase):
         self.assertFalse(self.earlier.is_leader)
         self.assertRaises(LockLost, getattr, self.earlier, "fence")
         for call in (self.earlier.put("plan", "old"), self.earlier.txn([]), self.earlier.proclaim("old")):
-            self.fails(LockLost, call)
+            self.assertIn("earlier term", str(self.fails(LockLost, call)))
         with self.assertLogs("hraft", "WARNING"):
             self.done(self.earlier.resign())
         self.done(later.put("plan", "new"))
