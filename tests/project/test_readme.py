@@ -11,6 +11,7 @@ import sys
 from functools import partial
 from glob import glob
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 
@@ -75,7 +76,9 @@ def test_readme_with_curl(cluster: ProcessCluster) -> None:
             grep, line = re.search(r"^    (grep .*)\n    # (.*)", text, re.MULTILINE).groups()
             [path] = glob(localised(grep)[-1])
             entries = [json.loads(each) for each in Path(path).read_text("utf-8").splitlines() if each]
-            assert json.loads(line)["command"] in [entry.get("command") for entry in entries]
+            shown_command = json.loads(line)["command"]
+            shown_command["by"][1] = ANY  # The time of the write.
+            assert shown_command in [entry.get("command") for entry in entries]
             nodes[0].kill()
         wait_until(partial(prints, command, shown), command)  # A person is slower than the followers.
     wait_until(lambda: any("its vote for term" in node.log() for node in nodes), "a vote is logged")
