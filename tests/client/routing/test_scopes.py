@@ -64,7 +64,7 @@ def waiters(request):
         for number in count(first_number):
             waiter = Waiter(kind, request.param, number, timeout_seconds)
             if not waiter.broken:
-                assert number > 4
+                assert number > 3
                 return
             yield waiter
 

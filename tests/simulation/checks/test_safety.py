@@ -30,6 +30,7 @@ from hraft.simulation.checks.safety import CommittedLog
 from hraft.simulation.cluster import Cluster, SafetyViolation
 from hraft.simulation.machine.node import SimulatedNode
 from hraft.simulation.machine.trace import Violation
+from tests.support.upgrades import writing_at_level
 
 pytestmark = pytest.mark.integration
 
@@ -40,9 +41,10 @@ def entry(index: int, term: int, command: bytes = b"1") -> Entry:
 
 class FeatureLevelTests(TestCase):
     def test_a_stamp_before_the_entry_of_its_level_is_detected(self) -> None:
-        cluster = Cluster(seed=1)
-        with patch("hraft.node.NodeService.check"), self.assertRaisesRegex(SafetyViolation, "follows the entry of its feature"):
-            cluster.propose(b'{"op":"set","key":"a","value":"1","by":["ada",7]}')
+        with writing_at_level(2), patch("hraft.node.NodeService.check"):
+            cluster = Cluster(seed=1)
+            with self.assertRaisesRegex(SafetyViolation, "follows the entry of its feature"):
+                cluster.propose(b'{"op":"set","key":"a","value":"1","by":["ada",7]}')
 
 
 class CommittedLogTests(TestCase):
