@@ -6,7 +6,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from hraft.errors import BadMessage, CommandRefused, HraftError, Rejected
+from hraft.errors import BadMessage, CommandRefused, HraftError, ProposalDropped, Rejected, RequestFailed
 from hraft.kv.records import KeyValue, Record
 
 
@@ -38,13 +38,14 @@ class Refused(msgspec.Struct, tag_field="result", tag="refused", frozen=True, gc
         return CommandRefused(f"the leader rejected the command: {self.reason}")
 
 
-_REJECTIONS: Final = {kind.code: kind for kind in Rejected.__subclasses__()}
+_REJECTIONS: Final[dict[str, type[RequestFailed]]] = {kind.code: kind for kind in Rejected.__subclasses__()}
+_REJECTIONS[ProposalDropped.code] = ProposalDropped
 
 
 class NotDone(msgspec.Struct, tag_field="result", tag="not_done", frozen=True, gc=False):
     """The result of a command that was rejected. Nothing was changed.
 
-    `code` is the error code of a subclass of `hraft.errors.Rejected`.
+    `code` is the error code of a subclass of `hraft.errors.Rejected`, or that of ProposalDropped if the client should retry.
 
     `detail` is a message for users. Sessions store results, so the message is part of the replicated state. Do not change these
     messages without a new version of the store.

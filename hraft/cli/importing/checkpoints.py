@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from hraft.checkpoints import checkpoint_position
 from hraft.cli.store.key_files.entries import Warn, quoted
-from hraft.client.checkpoints import checkpoint_position
 from hraft.client.client import Client
 
 _NAMED_COUNT: Final = 5

@@ -2,7 +2,7 @@
 
 When keys are copied from another store, this lets the revision continue above that store's revision.
 
-A restore derives the next revision from the clock (see `hraft.cli.backup.recovery.continue_at_time`). A revision of about 2**47
+A restore derives the next revision from the clock (see `hraft.cli.backup.new_numbers`). A revision of about 2**47
 or more is ahead of the clock, so a restored cluster can reuse revisions in two cases:
 
 - The revision was raised after the backup was made. The restored cluster then starts below the revisions of the old cluster.

@@ -3,6 +3,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 from klein import Klein
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall, IPushProducer, IReactorTime
@@ -11,10 +14,13 @@ from zope.interface import implementer
 
 from hraft import limits
 from hraft.errors import ReadFailed
+from hraft.feature_level import RESTORE_LEVEL
 from hraft.http.messages import Request, Response, headers_of
 from hraft.http.problems import Problem, stopping
 from hraft.http.streams import StreamedResponse
+from hraft.kv.snapshot import as_backup
 from hraft.node import NodeService
+from hraft.node.environment import RunInThread
 from hraft.node.state_machine import Backup
 from hraft.web.parameters import NO_PARAMETERS
 from hraft.web.permissions import ADMIN
@@ -24,6 +30,13 @@ from hraft.web.routing import Endpoint
 _log = Logger()
 
 _PORTION_BYTES = 64 * 1024
+
+
+def begin_backup(node: NodeService, time_seconds: float, run_in_thread: RunInThread | None = None) -> Deferred[Backup]:
+    """Return a backup of the node's present state, which records the Unix time `time_seconds`. See `NodeService.backup`."""
+    if node.feature_level < RESTORE_LEVEL:  # The previous release must be able to read this backup.
+        return node.backup(run_in_thread)
+    return node.backup(run_in_thread, partial(as_backup, time_seconds=int(time_seconds)))
 
 
 class SnapshotApi:
@@ -37,8 +50,9 @@ class SnapshotApi:
     app = Klein()
     is_open_after_removal = False
 
-    def __init__(self, clock: IReactorTime) -> None:
+    def __init__(self, clock: IReactorTime, wall_seconds: Callable[[], float]) -> None:
         self._clock = clock
+        self._wall_seconds = wall_seconds
         self._streams: set[_Stream] = set()
         self._waiting_count = 0
         self._is_stopped = False
@@ -73,7 +87,7 @@ class SnapshotApi:
         index = (b"X-Hraft-Index", b"%d" % node.status().applied_index)
         # Send the headers while an application's state is still being read. Otherwise the client would time out, and each of its
         # retries would start to read the state again.
-        backup = node.backup()
+        backup = begin_backup(node, self._wall_seconds())
         return Response(200, headers, varying=(index,), stream=lambda response: self._begin(response, backup))
 
     def _begin(self, response: StreamedResponse, backup: Deferred[Backup]) -> None:

@@ -11,6 +11,7 @@ import pytest
 
 from hraft.cli.backup import recovery
 from hraft.cli.backup.data_directory import lines_of, read_contents
+from hraft.cli.backup.new_numbers import NEW_CLUSTER_GAP_COUNT
 from hraft.raft.types import Snapshot
 from hraft.storage.snapshots import encode
 from hraft.storage.storage import INDEX_NANOSECONDS, PAST_TIME_INDEX
@@ -40,7 +41,7 @@ def test_a_restore_copies_the_state_unchanged(tmp_path, new, lines):
         assert lines == list(found)
 
 
-@pytest.mark.parametrize(("time", "index"), [(2 * PAST_TIME_INDEX,) * 2, (0, 20 + recovery.NEW_CLUSTER_GAP_COUNT)])
+@pytest.mark.parametrize(("time", "index"), [(2 * PAST_TIME_INDEX,) * 2, (0, 20 + NEW_CLUSTER_GAP_COUNT)])
 def test_the_new_cluster_is_marked_as_restored_and_reuses_no_index(tmp_path, new, monkeypatch, time, index):
     monkeypatch.setattr(recovery, "time_ns", lambda: time * INDEX_NANOSECONDS)
     run("restore", backup_of(tmp_path, VOTES), new)

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from hraft.client.checkpoints import is_checkpoint
+from hraft.checkpoints import is_checkpoint
 from tests.support.browser import DashboardTab
 from tests.support.dashboard_steps import EVIL, put, stored
 

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator, Callable, Collection
 from typing import Final, NamedTuple, TypeAlias
 
 from hraft import limits
+from hraft.checkpoints import is_checkpoint
 from hraft.cli.store.history.reading import PastChange, PastChanges, Selection
 from hraft.cli.store.key_files.entries import quoted
-from hraft.client.checkpoints import is_checkpoint
 from hraft.client.results import KeyValue
 from hraft.errors import HraftError
 from hraft.kv.counters import number_in

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from hraft import BlockingClient, Credentials, Increment
-from hraft.client.checkpoints import checkpoint_position
+from hraft.checkpoints import checkpoint_position
 from hraft.contrib.celery import _LastRun
 from tests.support.paths import ROOT
 from tests.support.processes import PATIENT, ProcessCluster
