@@ -83,6 +83,19 @@ def test_a_backup_is_written_with_and_without_compression(cluster: ProcessCluste
 
 
 @pytest.mark.usefixtures("node")
+def test_two_commands_restore_wrong_data(cluster: ProcessCluster) -> None:
+    page = "operate/backups.md"
+    shell(cluster, first_block(page, "Backups and recovery"))
+    shell(cluster, "hraft del --prefix web/orders/; hraft put web/settings/colour red; hraft put junk 1")
+    preview = shell(cluster, first_block(page, "Restoring wrong data"), code=5)
+    check_output(page, "Restoring wrong data", preview)
+    assert "red" == shell(cluster, "hraft get web/settings/colour").strip()
+
+    shell(cluster, line_of(page, "--into").replace("CLUSTER_ID", preview.split()[-1]))
+    assert ["web/orders/1", "tea", "web/orders/2", "coffee", "web/settings/colour", "green"] == shell(cluster, "hraft list ''").split()
+
+
+@pytest.mark.usefixtures("node")
 def test_a_backup_from_a_pod_is_only_readable_by_its_owner(cluster: ProcessCluster) -> None:
     kubectl = 'kubectl() { shift 5; "$@"; }\n'
     shell(cluster, "umask 022\n" + kubectl + line_of("operate/kubernetes.md", "hraft backup"))
