@@ -92,7 +92,7 @@ def test_two_commands_restore_wrong_data(cluster: ProcessCluster) -> None:
     assert "red" == shell(cluster, "hraft get web/settings/colour").strip()
 
     shell(cluster, line_of(page, "--into").replace("CLUSTER_ID", preview.split()[-1]))
-    assert ["web/orders/1", "tea", "web/orders/2", "coffee", "web/settings/colour", "green"] == shell(cluster, "hraft list ''").split()
+    assert "web/orders/1\ttea\nweb/orders/2\tcoffee\nweb/settings/colour\tgreen\n" == shell(cluster, "hraft list ''")
 
 
 @pytest.mark.usefixtures("node")
