@@ -7,7 +7,8 @@
     {"changes":[{"revision":12,"key":"web/a","old":"0","new":"1"}]}
 
 A lease comes before its keys, and a journal before its changes. So unlike a snapshot, the data is consistent after every line,
-and a node decodes each line when it arrives. A snapshot stores an unfinished upload in the same form.
+and a node decodes each line when it arrives. A snapshot stores an unfinished upload in the same form. It also has the copies of
+the surviving leases and keys, and a line `{"displaced":{"key":...}}` for each uploaded key whose place such a copy has taken.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from hraft.kv.commands import TO_THE_LAST
 from hraft.kv.encoding import joined
 from hraft.kv.journals import PrefixJournals
 from hraft.kv.keyspace import Keyspace
+from hraft.kv.records import Record
 from hraft.kv.snapshot_lines import (
     ChangeLine,
     JournalLine,
@@ -47,6 +49,7 @@ class UploadLine(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True,
 
     lease: LeaseLine | None = None
     key: KeyLine | None = None
+    displaced: KeyLine | None = None
     user: UserLine | None = None
     journal: JournalLine | None = None
     #: All changes of one journal in one revision.
@@ -62,12 +65,16 @@ class Upload:
     def __init__(self, keyspace: Keyspace) -> None:
         self.keyspace = keyspace
         self.users: dict[str, User] = {}
+        #: The uploaded records that copies of surviving keys have replaced. A record returns if its key no longer survives.
+        self.displaced: dict[bytes, Record] = {}
 
     def add(self, line: UploadLine) -> None:
         """Add the contents of a line. Raise ValueError if they contradict the earlier lines."""
         keyspace = self.keyspace
         if line.key is not None:
             self._add_key(line.key)
+        elif line.displaced is not None:
+            self._add_displaced(line.displaced)
         elif line.lease is not None:
             if line.lease.lease <= keyspace.leases.highest_id:
                 raise ValueError("the leases must be in order")
@@ -90,6 +97,14 @@ class Upload:
         if keyspace.table.place(key, record_of(line, keyspace.revision)) is not None:
             raise ValueError("the key occurs twice")
 
+    def _add_displaced(self, line: KeyLine) -> None:
+        leases = self.keyspace.leases
+        if line.lease:
+            if leases.get(line.lease) is None:
+                raise ValueError("the key's lease is missing")
+            leases.emptied.append(line.lease)
+        self.displaced[joined(line.key, line.key_base64)] = record_of(line, self.keyspace.revision)
+
 
 class UploadLines:
     """The encoded lines of an upload. They can be read once, in another thread, and later changes do not affect them."""
@@ -107,14 +122,17 @@ class UploadLines:
         """Return the lines from which `Upload.add` rebuilds an unfinished upload."""
         keyspace = upload.keyspace
         (leases_count, leases), records = keyspace.leases.as_of_now(), keyspace.table.range(b"", TO_THE_LAST)
+        displaced = upload.displaced.copy()
 
         def leases_and_keys() -> Iterator[UploadLine]:
             for lease in leases:
                 yield UploadLine(lease=lease_line(*lease))
             for key, record in records:
                 yield UploadLine(key=key_line(key, record))
+            for key in sorted(displaced):
+                yield UploadLine(displaced=key_line(key, displaced[key]))
 
-        return cls(leases_and_keys(), upload.users, keyspace.journals, leases_count + len(keyspace.table))
+        return cls(leases_and_keys(), upload.users, keyspace.journals, leases_count + len(keyspace.table) + len(displaced))
 
     def count(self) -> int:
         revisions_count = sum(len({change.revision for change in changes}) for _, changes in self._journals)
