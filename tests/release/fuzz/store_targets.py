@@ -11,7 +11,7 @@ from random import Random
 from typing import Any
 
 from hraft.errors import BadCommand, BadMessage, FormatUnknown, HraftError, LogCorrupted
-from hraft.kv.commands import Command, decode_command, encode_command
+from hraft.kv.commands import BeginRestore, Command, FinishRestore, GrantLease, Set, UploadBackup, decode_command, encode_command
 from hraft.kv.results import Result, decode_result, encode_result, result_of
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
@@ -29,7 +29,14 @@ from tests.release.fuzz.target import Target, expect, same
 from tests.release.fuzz.values import CONFIGURATIONS, entry, value_of, variants
 
 #: A short history, so that its removal is tested as well.
-_SMALL = StoreLimits(history_events_count=8, history_bytes=2000, sessions_count=3, session_answers_count=3, sessions_bytes=2000)
+_SMALL = StoreLimits(
+    history_events_count=8,
+    history_bytes=2000,
+    sessions_count=3,
+    session_answers_count=3,
+    sessions_bytes=2000,
+    restore_slice_count=1,
+)
 _USERS = (
     b'{"op":"user_set","user":"web","role":"write","tokens":["sha256$%b"],"keys":[{"access":"write","prefix":"web/"}]}'
     % (b"a" * 64),
@@ -41,6 +48,20 @@ _JOURNAL = (
     b'{"op":"history_enable","prefix":"a","changes_count":1,"size_bytes":2000}',
     b'{"op":"set_many","pairs":[{"key":"a","value":"1"},{"key":"ab","value_base64":"/w=="}],"by":["ada",7]}',
     b'{"op":"delete","key":"a","by":["",8]}',
+)
+_UPLOAD = (
+    b'{"lease":{"lease":900,"ttl_seconds":9,"ends_without_keys":true}}\n'
+    b'{"key":{"key":"a/once","value":"1","create_revision":1,"mod_revision":900,"version":1,"lease":900}}\n'
+)
+#: In this order, the commands leave an incomplete line, a displaced key, and finally an origin and a gate.
+_RESTORE: tuple[Command, ...] = (
+    GrantLease(9),
+    Set(b"a/once", b"2"),
+    BeginRestore(1, 900, 900, 7, lineage="0123456789abcdef"),
+    UploadBackup(1, 0, _UPLOAD[:80]),
+    UploadBackup(1, 80, _UPLOAD[80:]),
+    FinishRestore(1, len(_UPLOAD)),
+    FinishRestore(1, len(_UPLOAD)),
 )
 #: Small, so that few keys need several leaves.
 _SIZES = 4
@@ -155,6 +176,7 @@ def _store_samples() -> list[bytes]:
     commands = command_samples()
     random = Random("stories")
     stories = [b"\n".join(random.choices(commands, k=count)) for count in (3, 10, 30, 30)]
+    stories += [b"\n".join(map(_encode_command, _RESTORE[:count])) for count in (4, 6, 7)]
     session = b'{"op":"session_open"}\n{"op":"once","client":1,"serial":1,"command":{"op":"set","key":"a","value":"1"}}'
     lease = b'{"op":"lease_grant","ttl_seconds":9}\n{"op":"txn","then":[{"op":"put","key":"a","value":"1","lease":1}]}'
     return [*commands, *stories, b"\n".join(_JOURNAL), session, lease, lease + b'\n{"op":"lease_expire","leases":[1,2]}']
