@@ -84,6 +84,7 @@ class ChangeLine(msgspec.Struct, forbid_unknown_fields=True, gc=False, omit_defa
 
 
 def key_line(key: bytes, record: Record) -> KeyLine:
+    """Return the line of a key and its record."""
     key_text, key_base64 = split(key)
     value_text, value_base64 = split(record.value)
     return KeyLine(
@@ -99,6 +100,7 @@ def key_line(key: bytes, record: Record) -> KeyLine:
 
 
 def record_line(record: Record | None) -> RecordLine | None:
+    """Return a record as it occurs in an event of the history."""
     if record is None:
         return None
     value_text, value_base64 = split(record.value)

@@ -100,6 +100,7 @@ class RestorePlan:
 
     @cached_property
     def changes(self) -> _Changes:
+        """What the restore would do to the keys, if the cluster accepted no more writes."""
         backup, present, changes = self.backup.store, self.present.store, _Changes()
         for key, record in backup._keyspace.table.range(b"", TO_THE_LAST):
             if self._is_restored(record):
