@@ -2,7 +2,7 @@
 
 import pytest
 
-from hraft.cluster_identity import ClusterClaim
+from hraft.cluster_identity import ClusterClaim, cluster_name
 from hraft.server.cluster.split_brain_rule import Action, action_for, has_quorum, is_other_cluster
 
 SERVE, PAUSE, SHUT_DOWN = Action.SERVE, Action.PAUSE, Action.SHUT_DOWN
@@ -62,6 +62,13 @@ def test_another_cluster_that_has_no_address_of_this_one(own, other, action):
 def test_a_cluster_without_a_leader_counts_only_if_a_majority_runs(lives, expected):
     running = [claim(FIRST, life=life, has_leader=False) for life in lives]
     assert expected == has_quorum(running[0], [*running, claim(SECOND)])
+
+
+def test_a_member_that_has_not_applied_a_restore_belongs_to_its_cluster():
+    current = claim(cluster_name("1" * 32, lineage="2" * 16), has_leader=False)
+    former = claim(cluster_name("1" * 32), has_leader=False)
+    assert not is_other_cluster(current, former)
+    assert has_quorum(current, [current, former])
 
 
 @pytest.mark.parametrize(("fields", "expected"), [(ALONE, True), (SERVING, False)])
