@@ -48,6 +48,7 @@ from hraft.kv.commands import (
 )
 from hraft.kv.results import LeaseGranted, PutDone, Result, SessionOpened, Transacted, TransactionDone, Written
 from hraft.kv.users import ROLES, Rule, User
+from tests.worlds.nodes.random_restores import RandomRestores
 
 KEYS = (b"a", b"a/b", b"a/c", b"b", b"c", b"\xff")
 VALUES = (b"", b"1", b"2", b" -07\n", b"\xfe", b"long" * 50)
@@ -71,9 +72,19 @@ class RandomCommands:
     refer to leases, sessions and revisions that exist or have recently existed.
 
     If `sets_time` is false, no `AdvanceTime` commands are generated. Use that if a leader advances the time of the store.
+    `restores_share` is the probability that a command begins a restore into the running cluster, which needs `RESTORE_LEVEL`.
     """
 
-    def __init__(self, random: Random, keys: Sequence[bytes] = KEYS, level: int = FEATURE_LEVEL, sets_time: bool = True) -> None:
+    def __init__(
+        self,
+        random: Random,
+        keys: Sequence[bytes] = KEYS,
+        level: int = FEATURE_LEVEL,
+        sets_time: bool = True,
+        restores_share: float = 0.0,
+    ) -> None:
+        self.restores = RandomRestores(random, keys, VALUES, TTL_SECONDS)
+        self._restores_share = restores_share
         self.level = level
         self._sets_time = sets_time
         self._time_ms = 0
@@ -99,6 +110,7 @@ class RandomCommands:
     def applied(self, index: int, command: Command, result: Result) -> None:
         """Record the result of a command, so that later commands can refer to the lease, session or revision that it created."""
         simple = command.command if isinstance(command, Once) else command
+        self.restores.applied(simple, result)
         self._revision = max(self._revision, getattr(result, "revision", 0))
         if isinstance(result, LeaseGranted):
             self._leases.append(result.lease)
@@ -144,6 +156,8 @@ class RandomCommands:
     def simple(self) -> Simple:
         """Return a random command that is not wrapped in `Once`. The caller may wrap it to send it in a session."""
         random, pick = self._random, self._random.choice
+        if self._restores_share and self._chance(0.8 if self.restores.is_running else self._restores_share):
+            return self.restores.step()
         weights: dict[Callable[[], Simple], int] = {
             self._transaction: 50,
             lambda: Set(self._key(), pick(VALUES)): 6,

@@ -1,6 +1,7 @@
 """The generator of commands is compared with the declared types, so that nothing new stays untested."""
 
 import typing
+from itertools import chain
 from random import Random
 
 import pytest
@@ -21,9 +22,10 @@ NOT_IN_COMMANDS = {"User.index is not 0", "Once.line is b''"}
 MISPLACED = {"Transaction.otherwise has a Join", "Once.command has a Withdraw"}
 
 
-def applied(count):
+def applied(count, restores_share=0.0):
     """Yield the decoded commands of one run, each with its result and the store."""
-    commands, store = RandomCommands(Random(1), level=SUPPORTED_LEVEL), KeyValueStore(StoreLimits(lease_slice_keys_count=1))
+    commands = RandomCommands(Random(1), level=SUPPORTED_LEVEL, restores_share=restores_share)
+    store = KeyValueStore(StoreLimits(lease_slice_keys_count=1))
     for index in range(1, count):
         command = commands.command()
         line = commands.encode(command)
@@ -35,7 +37,7 @@ def applied(count):
 def test_everything_declared_is_drawn():
     """Each command, operation and field, at each place where it may stand. Commands that the store refuses do not count."""
     found = set()
-    for command, result, _ in applied(12_000):
+    for command, result, _ in chain(applied(12_000), applied(4_000, restores_share=0.05)):
         if not isinstance(result, NotDone):
             found.update(found_in(command, "the log"))
     assert NOT_IN_COMMANDS | MISPLACED == set(declared(Command, "the log", set())) - found
