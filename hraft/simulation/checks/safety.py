@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from hraft.errors import ChangeRefused
-from hraft.feature_level import JOIN_LEVEL, JOURNAL_LEVEL
+from hraft.feature_level import JOIN_LEVEL, JOURNAL_LEVEL, RESTORE_LEVEL
 from hraft.kv.store import KeyValueStore
 from hraft.node.health import STATE_DIFFERS
 from hraft.peers.interface import ChunkEnvelope
@@ -287,6 +287,8 @@ def needed_level(command: bytes) -> int:
     """
     if any(marker in command for marker in (b'"op":"join"', b'"serials":', b'"ends_lease":', b'"from_end":')):
         return JOIN_LEVEL
+    if any(marker in command for marker in (b'"restore_begin"', b'"restore_part"', b'"restore_finish"')):
+        return RESTORE_LEVEL
     if any(marker in command for marker in (b'"by":', b'"history_enable"', b'"history_erase"')):
         return JOURNAL_LEVEL
     return 0
