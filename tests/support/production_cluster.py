@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import socket
+import ssl
 import subprocess
 import sys
 from pathlib import Path
@@ -17,6 +18,7 @@ from tests.support import certificates
 from tests.support.forked_twist import ForkedTwist
 from tests.support.processes import PATIENCE_SECONDS, Node, ProcessCluster
 from tests.support.requirements import require
+from tests.support.restores import open_gate
 
 NODES_COUNT = 3
 #: The user of the tests. It is stored in the cluster, has the role `write`, and logs in with a token.
@@ -84,6 +86,10 @@ class _NamedNode(Node):
     def url(self) -> str:
         return f"https://{self.http_address}"
 
+    @property
+    def tls_host(self) -> str:
+        return self.host
+
     def is_listening(self) -> bool:
         with socket.socket() as probe:
             probe.settimeout(1.0)
@@ -129,6 +135,8 @@ class ProductionCluster:
         restore(str(self.provisions.backup), str(first.directory), first.raft_address, first.raft_address)
         first.start().wait_until_started()
         self.start()
+        self._processes.context = ssl.create_default_context(cafile=certificates.ca())
+        open_gate(first, {"Authorization": f"Bearer {self.provisions.admin_token.read_text().strip()}"})
 
     def start(self) -> None:
         """Start the nodes that are not running, and wait until all nodes serve requests."""

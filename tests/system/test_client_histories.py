@@ -10,6 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.support.processes import wait_until
+from tests.support.restores import open_gate
 from tests.system.running_programs_cases import PROGRAMS, Programs, hraft
 
 pytestmark = pytest.mark.long
@@ -35,6 +36,7 @@ def test_programs_refuse_the_old_majority_and_follow_a_restore(cluster):
         hraft(cluster, "recover", first.directory, cluster.folder / "recovered")
         first.directory = cluster.folder / "recovered"
         recovered_name = cluster_name(first.start().wait_until_started())
+        open_gate(first)
         assert ["2"] * 3 == programs.run("count")
         assert ["True"] * 3 == programs.run("job")
         fences = [int(fence) for fence in programs.run("fence")]
@@ -62,7 +64,7 @@ def test_programs_refuse_the_old_majority_and_follow_a_restore(cluster):
             node.kill()
         first.directory = cluster.folder / "restored"
         hraft(cluster, "restore", "backup.jsonl", first.directory, "--raddr", first.raft_address)
-        first.start().wait_until_started()
+        open_gate(first.start().wait_until_started())
         assert ["3"] * 3 == programs.run("count")
         assert ["False"] * 3 == programs.run("job")
         assert max(fences) < min(int(fence) for fence in programs.run("fence"))

@@ -14,6 +14,7 @@ from hraft.client.drivers import uwsgi
 from hraft.client.errors import OutcomeUnknown, Unavailable
 from tests.support.processes import wait_until
 from tests.support.requirements import needs_posix
+from tests.support.restores import open_gate
 from tests.system.running_programs_cases import LOCK_SECONDS, PROGRAMS, Programs, hraft
 
 pytestmark = [pytest.mark.long, needs_posix, pytest.mark.usefixtures("may_block")]
@@ -95,6 +96,7 @@ def restore_into(node, backup_name, folder_name):
     node.kill()
     hraft(node.cluster, "restore", backup_name, folder_name, "--raddr", node.raft_address)
     restart_in(node, folder_name)
+    open_gate(node)
 
 
 def assert_programs_continue(programs, count):
@@ -144,4 +146,5 @@ def test_programs_refuse_an_empty_cluster_and_follow_each_restore_and_recovery(c
         node.kill()
         hraft(cluster, "recover", node.directory, "recovered")
         restart_in(node, "recovered")
+        open_gate(node)
         assert_programs_continue(programs, 3)

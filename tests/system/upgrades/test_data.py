@@ -285,7 +285,7 @@ def test_stored_tickets_can_be_withdrawn(level_4) -> None:
 
 
 @pytest.mark.scenario("O15")
-def test_a_restore_keeps_the_locks_and_drops_their_tickets(level_4) -> None:
+def test_a_restore_disowns_the_locks_and_drops_their_tickets(level_4) -> None:
     node, folder, expected = level_4
     token, stored = expected["token"], expected["level_4"]["kvs"]
     run("restore", str(folder / "level_4_backup.jsonl"), str(node.directory), "--id", "k")
@@ -293,7 +293,18 @@ def test_a_restore_keeps_the_locks_and_drops_their_tickets(level_4) -> None:
     for join in expected["joins"]:
         _, reply = ask(node, token, "POST", f"/v1/sessions/{join['client']}/withdraw", {"serials": [join["serial"]]})
         assert 0 == reply["deleted"]
-    assert stored == known(stored, keys(node, token))
+    restored = keys(node, token)
+    data = [pair for pair in stored if not pair["lease"]]
+    assert data == known(data, [pair for pair in restored if not pair["lease"]])
+    # Each lock key still blocks its queue, but has a new lease, a name with that lease's id, and a new fencing token.
+    old_locks = [pair for pair in stored if pair["lease"]]
+    new_locks = [pair for pair in restored if pair["lease"]]
+    assert old_locks
+    for old, new in zip(old_locks, new_locks, strict=True):
+        assert f"{old['key'][:-16]}{new['lease']:016x}" == new["key"]
+        assert old["value"] == new["value"]
+        assert new["lease"] not in [pair["lease"] for pair in old_locks]
+        assert max(pair["mod_revision"] for pair in stored) < new["create_revision"]
 
 
 @pytest.mark.scenario("O24")
