@@ -14,6 +14,7 @@ from tests.support.browser import DashboardTab, chromium
 from tests.support.client_examples import example
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
+from tests.support.restores import Operator
 
 pytestmark = pytest.mark.long
 
@@ -122,3 +123,27 @@ def test_each_node_returns_a_result_that_json_would_change(cluster: ProcessClust
         assert (200, "{1: b'x'}") == node.call("POST", "/votes/ada")
         nodes[0].wait_for_log("JSON cannot represent")
     assert 1 == nodes[0].log().count("JSON cannot represent")
+
+
+def test_only_the_store_restores_into_a_running_cluster(cluster: ProcessCluster) -> None:
+    program = cluster.folder / "tally.py"
+    program.write_text(APPLICATION, "utf-8")
+    [store] = cluster.start(1)
+    application = TallyNode(cluster, "application", program, [])
+    application.start()
+    wait_until(lambda: application.call("POST", "/votes/ada")[0] == 200, "a vote is counted")
+    at_store, at_application = (Operator(cluster.folder / "operator", node) for node in (store, application))
+    at_store.run("backup", "store.jsonl")
+    at_application.run("backup", "application.jsonl")
+    votes = application.call("GET", "/votes")
+
+    done = at_application.attempt("restore", "store.jsonl", "--into", at_application.cluster_id)
+    assert 5 == done.returncode
+    assert "runs an application's own state machine" in done.stderr
+    assert votes == application.call("GET", "/votes")
+
+    done = at_store.attempt("restore", "application.jsonl", "--into", at_store.cluster_id)
+    assert "application's own state machine; restore it into a DIRECTORY" in done.stderr
+    assert 5 == done.returncode
+    assert 0 == store.ask("GET", "/v1/kv").json()["revision"]
+    assert ["application.jsonl", "store.jsonl"] == at_store.files()
