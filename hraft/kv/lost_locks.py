@@ -6,7 +6,7 @@ until its lease would have expired. Two measures cover both:
 
 - Each lock key moves to a new lease whose id no client has, and gets a new name or value. It blocks the lock for one time to
   live.
-- For a lock that the copy lacks, a further lease, the *gate*, makes the store refuse all grants and joins for `GATE_SECONDS`.
+- For a lock that the copy lacks, a further lease, the *gate*, makes the store refuse all new leases and locks for `GATE_SECONDS`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from hraft.errors import ProposalDropped
-from hraft.kv.commands import GrantLease, Simple, Transaction
+from hraft.kv.commands import GrantLease, Put, Simple, Transaction, operations_of
 from hraft.kv.keyspace import Keyspace
 from hraft.kv.leases import GATE_OWNER, Lease
 from hraft.kv.results import NotDone
@@ -70,6 +70,9 @@ def close_gate(keyspace: Keyspace, lease_id: int) -> None:
     keyspace.leases.create(lease_id, Lease(GATE_SECONDS, GATE_OWNER))
 
 
-def needs_new_lease(command: Simple) -> bool:
-    """Return whether a command must wait at the gate."""
-    return isinstance(command, GrantLease) or (isinstance(command, Transaction) and command.join is not None)
+def waits_at_gate(command: Simple) -> bool:
+    """Return whether a command asks for a new lease, or could take a lock with a lease that has survived."""
+    if not isinstance(command, Transaction):
+        return isinstance(command, GrantLease)
+    puts = (each for each in operations_of(command) if isinstance(each, Put) and each.lease)
+    return command.join is not None or any(lock_of(put.key, put.lease) for put in puts)

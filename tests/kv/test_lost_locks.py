@@ -3,7 +3,7 @@
 import pytest
 
 from hraft.errors import ProposalDropped
-from hraft.kv.commands import Compare, ExpireLeases, GrantLease, Join, Once, OpenSession, RenewLease, Set, Transaction
+from hraft.kv.commands import Compare, ExpireLeases, GrantLease, Join, Once, OpenSession, Put, RenewLease, Set, Transaction
 from hraft.kv.lost_locks import GATE_REFUSAL
 from hraft.kv.results import NotDone
 from hraft.lock_keys import lock_of
@@ -148,6 +148,25 @@ def test_a_session_does_not_store_the_refusal(lost, restored, command):
     assert cluster.apply(once) == GATE_REFUSAL
     cluster.apply(ExpireLeases(tuple(cluster.gates())))
     assert not isinstance(cluster.apply(once), NotDone)
+
+
+@pytest.mark.parametrize("name", [b"l/%x", b"l/lock-%016x", b"l/leader-%016x"])
+def test_a_lease_that_has_survived_takes_no_lock_at_the_gate(lost, tmp_path, name):
+    lease = lost.grant()
+    lost.put(b"services/web", b"host", lease)
+    cluster = restored_offline(lost.copy(), tmp_path / "new")
+    lock = Transaction(then=(Put(name % lease, b"", lease),))
+    assert cluster.apply(lock) == GATE_REFUSAL
+    cluster.put(b"services/web", b"other host", lease)
+    cluster.apply(ExpireLeases(tuple(cluster.gates())))
+    assert cluster.apply(lock).succeeded
+
+
+def test_a_restore_of_a_restored_directory_keeps_the_revision_near_the_clock(lost, tmp_path):
+    acquire(lost, "etcd")
+    first = restored_offline(lost.copy(), tmp_path / "first", NOW_SECONDS - 60)
+    second = restored_offline(first.copy(), tmp_path / "second")
+    assert second.store.revision // 100_000 == NOW_SECONDS
 
 
 def test_the_refusal_makes_a_client_retry():

@@ -175,7 +175,7 @@ def test_limits_that_decide_what_a_command_does() -> None:
         "LEASE_KEYS_COUNT": 20_000,
     }
     assert frozen == {name: getattr(limits, name) for name in frozen}
-    assert (50_000, 32 * 1024 * 1024, 10_000, 64, 32 * 1024 * 1024, 1_000) == astuple(limits.DEFAULTS)
+    assert (50_000, 32 * 1024 * 1024, 10_000, 64, 32 * 1024 * 1024, 1_000, 2_000) == astuple(limits.DEFAULTS)
 
 
 class TransactionLimitTests(TestCase):

@@ -113,7 +113,7 @@ def joined_lines(lines: Iterable[bytes]) -> bytes:
 def restored_offline(backup: Copy, directory: Path, time_seconds: float = NOW_SECONDS) -> Replicas:
     """Restore a backup into a directory, and return the store that a node would read from there."""
     store = KeyValueStore().restored(backup.store.snapshot())
-    last, now_nanoseconds = EntryId(backup.index, 1), int(time_seconds * 1e9)
+    last, now_nanoseconds = EntryId(1, backup.index), int(time_seconds * 1e9)
     create_cluster(str(directory), store, last, backup.cluster_id, "a", "127.0.0.1:1", lambda: now_nanoseconds)
     return read_directory(directory)
 

@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from hraft.checkpoints import is_as_far, is_checkpoint
 from hraft.cli.backup.new_numbers import new_numbers
 from hraft.cli.backup.store_copy import Copy
 from hraft.cli.printing import counted, shortened
@@ -73,6 +74,8 @@ class _Changes:
         self.added = _Keys()
         self.kept_leased = _Keys()
         self.kept_checkpoints = _Keys()
+        #: The checkpoints that come from the backup, although their jobs may have run since.
+        self.earlier_checkpoints = _Keys()
         #: The number of keys that come from the backup.
         self.restored_count = 0
         self.size_bytes = 0
@@ -87,7 +90,11 @@ class RestorePlan:
         self._options = options
         #: Whether the cluster takes the place of another one, as opposed to replacing only its data.
         self.is_foreign = backup.lineage != present.lineage
-        self._replaces_users = self.is_foreign and not options.keeps_users
+        # Compare the whole ids. A staging copy has the lineage of production, but its backups do not belong there.
+        self._is_own = backup.cluster_id == present.cluster_id
+        # If this cluster replaces a lost one, its users may come from an older backup of that cluster, with revoked tokens.
+        is_of_lost_cluster = not self._is_own and present.lineage != present.cluster_id[:16]
+        self._replaces_users = (self.is_foreign or is_of_lost_cluster) and not options.keeps_users
 
     # --- what changes ----------------------------------------------------------------------------
 
@@ -98,20 +105,54 @@ class RestorePlan:
         lease = self.backup.store.lease(record.lease)
         return lease is not None and (lease.ends_without_keys or self.is_foreign)
 
+    def _saved(self, key: bytes) -> Record | None:
+        """Return the record that is uploaded for a key, or None."""
+        record = self._deleted_checkpoints.get(key) or self.backup.store.get(key)
+        return record if record is not None and self._is_restored(record) else None
+
+    def _saved_records(self) -> Iterator[tuple[bytes, Record]]:
+        for key, record in self.backup.store._keyspace.table.range(b"", TO_THE_LAST):
+            if self._is_restored(record) and key not in self._deleted_checkpoints:
+                yield key, record
+        yield from self._deleted_checkpoints.items()
+
+    @cached_property
+    def _deleted_checkpoints(self) -> dict[bytes, Record]:
+        """The checkpoints that were deleted or overwritten since the backup, as far as the cluster's history still has them.
+
+        They are uploaded in place of the backup's, so that a script that has deleted a whole prefix lets no job run again.
+        """
+        present = self.present.store._keyspace
+        last_records: dict[bytes, Record] = {}
+        for event in present.history.events():
+            if event.record is not None and is_checkpoint(event.key, event.record.value):
+                last_records.pop(event.key, None)
+            elif event.previous is not None and not event.previous.lease and is_checkpoint(event.key, event.previous.value):
+                last_records[event.key] = event.previous
+        found = {}
+        for key, record in last_records.items():
+            saved = self.backup.store.get(key)
+            # Any other value in the backup shows that this key is a setting, which only looked like a checkpoint for a while.
+            is_job = saved is None or (not saved.lease and is_checkpoint(key, saved.value))
+            if is_job and survives(present, key, record, saved, keeps_leases=False):
+                found[key] = record
+        return found
+
     @cached_property
     def changes(self) -> _Changes:
         """What the restore would do to the keys, if the cluster accepted no more writes."""
         backup, present, changes = self.backup.store, self.present.store, _Changes()
-        for key, record in backup._keyspace.table.range(b"", TO_THE_LAST):
-            if self._is_restored(record):
-                changes.restored_count += 1
-                changes.size_bytes += backup.size_of(key, record)
-                if present.get(key) is None:
-                    changes.added.add(key)
+        for key, record in self._saved_records():
+            changes.restored_count += 1
+            changes.size_bytes += backup.size_of(key, record)
+            stored = present.get(key)
+            if stored is None:
+                changes.added.add(key)
+            is_job = not record.lease and key not in self._deleted_checkpoints and is_checkpoint(key, record.value)
+            if is_job and (stored is None or not is_as_far(key, stored.value, record.value)):
+                changes.earlier_checkpoints.add(key)
         for key, record in present._keyspace.table.range(b"", TO_THE_LAST):
-            saved = backup.get(key)
-            if saved is not None and not self._is_restored(saved):
-                saved = None
+            saved = self._saved(key)
             if survives(present._keyspace, key, record, saved, keeps_leases=not self.is_foreign):
                 if saved is None:
                     changes.size_bytes += present.size_of(key, record)
@@ -135,11 +176,14 @@ class RestorePlan:
             yield changes.kept_leased.describe("keep", " of locks and leases")
         if changes.kept_checkpoints.count:
             yield changes.kept_checkpoints.describe("keep", " with the later progress of a job")
+        if changes.earlier_checkpoints.count:
+            yield changes.earlier_checkpoints.describe("take", " with a job's progress from the backup, so the job may run again")
         if self.is_foreign:
             yield f"end all locks and leases, and take the place of cluster {self.backup.cluster_id}"
-        if self._replaces_users and (self.backup.store.users or self.present.store.users):
-            names = ", ".join(sorted(self.backup.store.users)) or "none"
-            yield f"replace the users with those of the backup, including tokens that were revoked since: {names}"
+        if self._replaces_users and self.backup.store.users:
+            yield f"take the users from the backup, including tokens that were revoked since: {_user_names(self.backup)}"
+        elif self._replaces_users and self.present.store.users:
+            yield f"remove the users, because the backup has none: {_user_names(self.present)}"
         else:
             yield "leave the users as they are"
 
@@ -148,15 +192,15 @@ class RestorePlan:
     def refusal(self, has_logins: bool, members: list[MemberRoom]) -> str:
         """Return why the backup must not be restored, as the continuation of its name, or an empty string."""
         backup, present = self.backup, self.present
-        # Compare the whole ids. A staging copy has the lineage of production, but its backups do not belong there.
-        is_own = backup.cluster_id == present.cluster_id
-        if not is_own and present.store.revision and not self._options.accepts_other_cluster:
+        if not self._is_own and present.store.revision and not self._options.accepts_other_cluster:
             whose = f"is a backup of cluster {backup.cluster_id}, but cluster {present.cluster_id} has been in use"
             return f"{whose}; check the file and the endpoints, and if both are right, pass --other-cluster"
         # The undoing of a restore into an empty cluster may remove the users that the restore has brought.
-        is_undoing = is_own and not backup.store.users
-        if self._replaces_users and present.store.users and not is_undoing:
-            return "would replace the users of this cluster; remove them first, or keep them with --no-users"
+        is_undoing = self._is_own and not backup.store.users
+        if self._replaces_users and present.store.users not in ({}, backup.store.users) and not is_undoing:
+            problem = f"would replace the users of this cluster ({_user_names(present)})"
+            to_replace = "to use the backup's users and tokens, remove these first with `hraft users remove`"
+            return f"{problem}; {to_replace}, and to keep them, pass --no-users"
         if self._replaces_users and backup.store.users and not has_logins:
             return "has users, but this cluster requires no login; start its nodes with --auth, or pass --no-users"
         return next(filter(None, map(self._lack_of_room, members)), "")
@@ -191,6 +235,7 @@ class RestorePlan:
             after_upload=self.present.store._keyspace.origin.upload,
             lineage=self.backup.lineage if self.is_foreign else "",
             replaces_users=self._replaces_users,
+            is_other_cluster=not self._is_own,
         )
 
     def lines(self, begin: BeginRestore) -> UploadLines:
@@ -199,7 +244,7 @@ class RestorePlan:
         return UploadLines(self._leases_and_keys(begin), store.users if begin.replaces_users else {}, store._keyspace.journals)
 
     def _leases_and_keys(self, begin: BeginRestore) -> Iterator[UploadLine]:
-        for key, record in self.backup.store._keyspace.table.range(b"", TO_THE_LAST):
+        for key, record in self._saved_records():
             if not record.lease:
                 yield UploadLine(key=key_line(key, replace(record, mod_revision=begin.revision)))
         for new_id, (keyspace, old_id, lease, keys) in enumerate(self._uploaded_leases(), begin.first_id):
@@ -229,6 +274,10 @@ class RestorePlan:
         for lease_id, lease in present.leases.granted.items():
             if keys := [key for key in lease.keys if lock_of(key, lease_id) and not _has_key(backup, key, lease_id)]:
                 yield present, lease_id, lease, keys
+
+
+def _user_names(copy: Copy) -> str:
+    return ", ".join(sorted(copy.store.users))
 
 
 def _has_key(backup: Keyspace, lock_key: bytes, lease_id: int) -> bool:

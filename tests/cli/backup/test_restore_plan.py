@@ -3,7 +3,7 @@
 import pytest
 
 from hraft.cli.backup.restore_plan import RestoreOptions, RestorePlan
-from hraft.kv.commands import EnableHistory, ExpireLeases, SetMany
+from hraft.kv.commands import Compact, Delete, EnableHistory, ExpireLeases, RemoveUser, SetMany
 from hraft.node_status import MemberRoom
 from tests.support.restored_stores import NOW_SECONDS, OTHER_ID, OWN_ID, Replicas
 
@@ -62,8 +62,60 @@ def test_the_summary_of_another_lineage_names_its_cluster_and_its_users(cluster,
     other.add_user("ada")
     *_, locks, users = plan_of(other, cluster).summary()
     assert locks == f"end all locks and leases, and take the place of cluster {OTHER_ID}"
-    assert users == "replace the users with those of the backup, including tokens that were revoked since: ada"
+    assert users == "take the users from the backup, including tokens that were revoked since: ada"
     assert list(plan_of(other, cluster, keeps_users=True).summary())[-1] == "leave the users as they are"
+
+
+# --- the progress of jobs --------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("damage", [Delete(b"bill/once"), SetMany(((b"bill/once", b"ruined"),))])
+@pytest.mark.parametrize("has_run_before_backup", [True, False])
+def test_a_job_stays_finished_although_the_script_has_destroyed_its_checkpoint(cluster, damage, has_run_before_backup):
+    if has_run_before_backup:
+        cluster.put(b"bill/once", b"2027-01")
+    backup = cluster.copy()
+    cluster.put(b"bill/once", b"2099-12")
+    cluster.put(b"bill/once", b"2027-02")
+    cluster.apply(damage)
+    assert not any("may run again" in line for line in RestorePlan(backup, cluster.copy(), RestoreOptions()).summary())
+    cluster.restore(backup)
+    assert cluster.values() == {b"bill/once": b"2027-02"}
+
+
+def test_a_setting_that_looked_like_a_checkpoint_comes_from_the_backup(cluster):
+    cluster.put(b"retry/once", b"0")
+    backup = cluster.copy()
+    cluster.put(b"retry/once", b"1")
+    cluster.apply(Delete(b"retry/once"))
+    cluster.restore(backup)
+    assert cluster.values() == {b"retry/once": b"0"}
+
+
+def test_the_summary_names_a_checkpoint_whose_last_value_is_lost(cluster):
+    cluster.put(b"bill/once", b"2027-01")
+    backup = cluster.copy()
+    cluster.put(b"bill/once", b"2027-02")
+    cluster.apply(Delete(b"bill/once"))
+    cluster.put(b"later")
+    cluster.apply(Compact(cluster.store.revision))
+    summary = RestorePlan(backup, cluster.copy(), RestoreOptions()).summary()
+    assert "take 1 key with a job's progress from the backup, so the job may run again: bill/once" in summary
+
+
+@pytest.mark.parametrize("wrong_id", [OTHER_ID, STAGING_ID], ids=["other", "staging"])
+@pytest.mark.parametrize("restores_count", [1, 2])
+def test_undoing_the_wrong_file_takes_back_its_checkpoints_but_not_those_of_this_cluster(wrong_id, restores_count):
+    cluster, wrong = Replicas(), Replicas(wrong_id)
+    wrong.apply(SetMany(((b"bill/once", b"2027-12"), (b"test/once", b"2027-12"))))
+    cluster.apply(SetMany(((b"bill/once", b"2027-01"), (b"mail/once", b"2027-01"))))
+    saved = cluster.copy()
+    for _ in range(restores_count):
+        cluster.restore(wrong.copy())
+        cluster.apply(ExpireLeases(tuple(cluster.gates())))
+    cluster.put(b"mail/once", b"2027-02")
+    cluster.restore(saved)
+    assert cluster.values() == {b"bill/once": b"2027-01", b"mail/once": b"2027-02"}
 
 
 # --- other clusters and users -----------------------------------------------------------------------
@@ -97,6 +149,20 @@ def test_the_users_of_a_backup_need_a_cluster_with_logins(cluster, other):
     assert "requires no login" in refusal_of(other, cluster, has_logins=False)
     assert refusal_of(other, cluster, has_logins=False, keeps_users=True) == ""
     assert refusal_of(other, cluster) == ""
+
+
+def test_the_users_of_an_older_backup_do_not_stay_when_the_right_one_is_restored(cluster, other):
+    other.add_user("revoked")
+    cluster.restore(other.copy())
+    cluster.apply(ExpireLeases(tuple(cluster.gates())))
+    assert refusal_of(other, cluster, accepts_other_cluster=True) == ""
+    other.apply(RemoveUser("revoked"))
+    other.add_user("ada")
+    assert "would replace the users of this cluster (revoked)" in refusal_of(other, cluster, accepts_other_cluster=True)
+    cluster.apply(RemoveUser("revoked"))
+    assert refusal_of(other, cluster, accepts_other_cluster=True) == ""
+    cluster.restore(other.copy())
+    assert list(cluster.store.users) == ["ada"]
 
 
 def test_a_restore_that_has_brought_users_can_be_undone(cluster, other):
