@@ -6,7 +6,7 @@ import pytest
 
 from hraft.cli.backup import restore_plan
 from hraft.kv import restore
-from hraft.kv.commands import BeginRestore
+from hraft.kv.commands import TO_THE_LAST, BeginRestore
 from hraft.kv.store import KeyValueStore
 from tests.worlds.clients.plan import PROGRAMS_COUNT, Fault, Job, Plan, draw_plan
 from tests.worlds.clients.run import run
@@ -78,7 +78,15 @@ def bring_back_users(monkeypatch):
 
 
 def keep_old_revisions(monkeypatch):
-    monkeypatch.setattr(restore_plan, "replace", lambda record, mod_revision, **fields: restore.replace(record, **fields))
+    finished = restore.Restore.finished
+
+    def with_old_revisions(*arguments):
+        keyspace = finished(*arguments)
+        for key, record in keyspace.found(b"", TO_THE_LAST):
+            keyspace.table.place(key, restore.replace(record, mod_revision=record.create_revision + record.version - 1))
+        return keyspace
+
+    monkeypatch.setattr(restore.Restore, "finished", with_old_revisions)
 
 
 def keep_old_tokens(monkeypatch):
