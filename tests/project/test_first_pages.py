@@ -246,7 +246,8 @@ def test_the_backup_drill_leaves_the_running_cluster_alone(cluster: ProcessClust
     # If a command of the drill went to the real cluster, it would show this value.
     reader.run("hraft put web/settings/colour red")
 
-    output = reader.run(reader.commands("hraft restore"))
+    reader.outputs.pop(0)  # test_operator_pages.py compares the preview of a restore into the running cluster.
+    output = reader.run(reader.commands("drill --no-users"))
     reader.sees(lambda: output)
     assert "--join" not in reader.commands("--haddr")
     reader.start(copy, reader.commands("--haddr"))

@@ -12,6 +12,7 @@ from hraft.cli.backup.data_directory import diagnose_contents, read_contents
 from hraft.cli.backup.recovery import planned_recovery
 from hraft.cluster_identity import cluster_name
 from hraft.errors import DirectoryUnusable, ProposalDropped, ReadFailed
+from hraft.kv.lost_locks import GATE_SECONDS
 from tests.support.machines import Network, Process
 from tests.support.start_orders import PATIENCE_SECONDS, Case, check, host_of, join, options_of, prepare, write_old_cluster
 
@@ -186,7 +187,7 @@ def test_the_expiry_of_leases_and_keys_is_no_use(network, start, tmp_path):
     source.kill()
     planned_recovery(str(tmp_path / "0"), f"{host_of(1)}:12000").carry_out(str(tmp_path / "1"))
     node = start(1)
-    network.run(PATIENCE_SECONDS)
+    network.run(PATIENCE_SECONDS + GATE_SECONDS)
     assert (404, []) == (ask(network, 1, "GET", "/v1/kv/short")[0], ask(network, 1, "GET", "/v1/leases")[1]["leases"][1:])
     node.kill()
     start(1)

@@ -30,6 +30,8 @@ from tests.worlds.nodes.random_commands import UNKNOWN_ID, RandomCommands
 OF_THE_LEADER = (commands.AdvanceTime, commands.ExpireLeases)
 #: The prepared state has no journals, and `Sender` does not erase them. `ROUTE_FORMS` has the requests for these commands.
 OF_JOURNALS = (commands.EnableHistory, commands.EraseHistory)
+#: `hraft restore` sends these commands only after the upgrade, which `test_a_cluster_with_an_older_member_is_refused` checks.
+OF_RESTORES = (commands.BeginRestore, commands.UploadBackup, commands.FinishRestore)
 #: The routes of these commands support no Idempotency-Key.
 WITHOUT_SESSION = (commands.Compact, commands.RemoveUser, commands.RenewLease, RaiseRevision, SetUser, commands.Withdraw)
 

@@ -13,7 +13,7 @@ from hraft.etcd.users import USER_CALLS
 from hraft.kv.commands import Command
 from tests.support.declared_commands import declared
 from tests.support.web_doubles import FakeLeaseClock, FakeNode, SiteHarness
-from tests.system.upgrades.generated_forms import OF_JOURNALS, OF_THE_LEADER, WITHOUT_SESSION, form_of, generated
+from tests.system.upgrades.generated_forms import OF_JOURNALS, OF_RESTORES, OF_THE_LEADER, WITHOUT_SESSION, form_of, generated
 from tests.system.upgrades.route_forms import ROUTE_FORMS
 
 pytestmark = pytest.mark.integration
@@ -24,12 +24,16 @@ NOT_FROM_REQUESTS = {"User.index is not 0", "Once.line is not b''", "Put.only_li
 MISPLACED = {"Transaction.otherwise has a Join"}
 #: Only the dashboard of the same version uses this route, and other nodes take no part in it.
 OWN_PAGE_ONLY = "/dashboard/locks"
+#: `hraft restore` uses this route only after the upgrade (see `OF_RESTORES`).
+AFTER_UPGRADE_ONLY = "/v1/restore"
 ETCD_MESSAGES = {call.name: call.message for call in (*CALLS, *USER_CALLS, *LOCK_CALLS)}
 
 
 def test_each_command_and_field_is_in_a_generated_form():
-    not_generated = {trait for kind in (*OF_THE_LEADER, *OF_JOURNALS) for trait in declared(kind, "the log", set())}
-    in_no_session = {f"Once.command has a {kind.__name__}" for kind in (*OF_THE_LEADER, *OF_JOURNALS, *WITHOUT_SESSION)}
+    not_generated = {trait for kind in (*OF_THE_LEADER, *OF_JOURNALS, *OF_RESTORES) for trait in declared(kind, "the log", set())}
+    in_no_session = {
+        f"Once.command has a {kind.__name__}" for kind in (*OF_THE_LEADER, *OF_JOURNALS, *OF_RESTORES, *WITHOUT_SESSION)
+    }
     missing = set(declared(Command, "the log", set())).difference(*(each.traits for each in generated()))
     assert NOT_FROM_REQUESTS | MISPLACED == missing - not_generated - in_no_session
 
@@ -78,7 +82,7 @@ def test_each_route_is_in_a_form_with_all_its_parameters_headers_and_fields(rout
     assert [] == [
         f"{route.method} {route.path}: {part}"
         for route in routes
-        if route.path != OWN_PAGE_ONLY
+        if route.path not in (OWN_PAGE_ONLY, AFTER_UPGRADE_ONLY)
         for part in declared_parts(route)
         if (route.handler, part) not in used
     ]

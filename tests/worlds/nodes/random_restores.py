@@ -64,7 +64,9 @@ class RandomRestores:
         replaces_users = bool(lineage) and random.random() < 0.5
         revision = self._revision + _GAP_COUNT
         first_id = lease + _GAP_COUNT
-        self._begin = BeginRestore(lease, revision, first_id, random.randrange(2), self._last_upload, lineage, replaces_users)
+        self._begin = BeginRestore(
+            lease, revision, first_id, random.randrange(2), self._last_upload, lineage, replaces_users, bool(lineage)
+        )
 
         # The first key has a time to live.
         lines = [UploadLine(lease=LeaseLine(first_id, self._grant.ttl_seconds, "", ends_without_keys=True))]
