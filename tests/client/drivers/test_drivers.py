@@ -594,6 +594,12 @@ def test_a_client_as_an_argument_of_another_process() -> None:
     assert (old.timeouts, old.endpoints.urls) == (new.timeouts, new.endpoints.urls)
 
 
+def test_a_lock_as_an_argument_of_another_process_names_the_way_out() -> None:
+    lock = BlockingClient("localhost:1").lock("a")
+    with pytest.raises(TypeError, match="pass the client instead"):
+        pickle.dumps(lock)
+
+
 def test_other_processes_do_not_need_the_secrets_in_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     """Programs remove them before they start other processes."""
     monkeypatch.setenv("HRAFT_ENDPOINTS", "localhost:7")
