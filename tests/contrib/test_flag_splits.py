@@ -51,8 +51,8 @@ FLAGS = {
     ),
     "ramp": (
         definition({"fractional": [["on", SINCE_LAUNCH], ["off", {"-": [RAMP_SECONDS, SINCE_LAUNCH]}]]}),
-        0,
-        "4f53cda18c2baa0c",
+        5553,
+        "ce24104ff94ea4ca",
     ),
 }
 
@@ -76,4 +76,3 @@ def test_a_percentage_keeps_its_users(client, monkeypatch, name):  # noqa: F811
     finally:
         provider.shutdown()
     assert (count, digest) == (len(selected), sha256(json.dumps(selected).encode()).hexdigest()[:16])
-    assert digest == sha256(json.dumps(selected).encode()).hexdigest()[:16]

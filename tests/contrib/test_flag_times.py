@@ -17,6 +17,7 @@ require("openfeature", find_spec("openfeature"), 'pip install -e ".[openfeature]
 from openfeature.evaluation_context import EvaluationContext  # noqa: E402
 from openfeature.exception import OpenFeatureError  # noqa: E402
 
+from hraft.contrib.flag_checks import mistakes_in  # noqa: E402
 from hraft.contrib.flag_rules import Rule  # noqa: E402
 
 NOW = datetime(2027, 3, 1, tzinfo=UTC)
@@ -193,3 +194,39 @@ def test_text_operators_warn_about_a_date_or_a_datetime(name):
     for time in operands(OBJECTS):
         _, warnings = evaluate({name: [{"var": "one"}, 0 if name == "substr" else "2027"]}, time)
         assert warnings, time
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        {">": [{"+": [{"var": "one"}, 2_592_000_001]}, {"var": ["seen_ms", 0]}]},
+        {"<": [0, {"-": [{"var": "one"}, 604_800_000]}]},
+        {"<": [{"+": [{"var": "one"}, 86_400_000]}, 2028]},
+        {"in": ["123456789", [{"var": "one"}, "123456789"]]},
+    ],
+)
+def test_a_number_that_is_no_timestamp_is_no_error(rule):
+    assert evaluate(rule, Operand("a day as text", NOW, "2027-03-01")) == (True, [])
+
+
+def test_the_later_of_two_datetimes_keeps_its_text_for_a_split():
+    one, other = (Operand("a datetime", each, each) for each in (NOW, NOW - DAY))
+    text, _ = evaluate({"cat": [{"max": [{"var": "one"}, {"var": "other"}]}]}, one, other)
+    assert text == str(int(NOW.timestamp()) * 1000)
+
+
+@pytest.mark.parametrize(
+    ("launch", "is_refused"),
+    [
+        (1_803_859_200_000, True),
+        ("03/01/2027", True),
+        ("2027-02-30", True),
+        ("2027-13", True),
+        (1_803_859_200, False),
+        ("2027-03-01", False),
+    ],
+)
+def test_a_launch_date_that_can_never_work_is_refused_at_the_import(launch, is_refused):
+    rule = {"if": [{">=": [CLOCK.term(""), launch]}, "on", "off"]}
+    mistakes = mistakes_in({"variants": {"on": True, "off": False}, "defaultVariant": "off", "targeting": rule})
+    assert [mistake.is_refused for mistake in mistakes] == [True] * is_refused
