@@ -124,7 +124,11 @@ class RestorePlan:
         """
         present = self.present.store._keyspace
         last_records: dict[bytes, Record] = {}
+        # The revision of another cluster's backup says nothing about the order of this cluster's changes.
+        backup_revision = self.backup.store.revision if self._is_own else 0
         for event in present.history.events():
+            if event.revision <= backup_revision:
+                continue
             if event.record is not None and is_checkpoint(event.key, event.record.value):
                 last_records.pop(event.key, None)
             elif event.previous is not None and not event.previous.lease and is_checkpoint(event.key, event.previous.value):

@@ -83,6 +83,13 @@ def test_a_job_stays_finished_although_the_script_has_destroyed_its_checkpoint(c
     assert cluster.values() == {b"bill/once": b"2027-02"}
 
 
+def test_a_checkpoint_that_was_deleted_before_the_backup_stays_deleted(cluster):
+    cluster.put(b"bill/once", b"2027-02")
+    cluster.apply(Delete(b"bill/once"))
+    cluster.restore(cluster.copy())
+    assert cluster.values() == {}
+
+
 def test_a_setting_that_looked_like_a_checkpoint_comes_from_the_backup(cluster):
     cluster.put(b"retry/once", b"0")
     backup = cluster.copy()
