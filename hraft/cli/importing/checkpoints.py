@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from hraft.checkpoints import checkpoint_position
+from hraft.checkpoints import is_as_far, is_checkpoint
 from hraft.cli.store.key_files.entries import Warn, quoted
 from hraft.client.client import Client
 
@@ -31,10 +31,9 @@ async def without_stale_checkpoints(client: Client, values: Mapping[bytes, bytes
     """Return the file's keys without the job checkpoints whose stored progress is equal to the file's or ahead of it."""
     kept, passed = dict(values), []
     for key, value in values.items():
-        position = checkpoint_position(key, value)
-        if position is None or (stored := await client.get(key)) is None:
+        if not is_checkpoint(key, value) or (stored := await client.get(key)) is None:
             continue
-        if (checkpoint_position(key, stored.value) or []) >= position:
+        if is_as_far(key, stored.value, value):
             del kept[key]
             passed += [key] if stored.value != value else []
     report_checkpoints(passed, "not set back", "`hraft put` sets them", warn)
