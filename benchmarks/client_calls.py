@@ -243,7 +243,7 @@ async def _or_end(work: Coroutine[Any, Any, None]) -> None:
         os._exit(1)
 
 
-def _start(client: str, work: Coroutine[Any, Any, None]) -> object:
+def start_task(client: str, work: Coroutine[Any, Any, None]) -> object:
     """Run a coroutine in the background. Keep the result, or asyncio may collect the task."""
 
     def in_thread() -> None:
@@ -371,13 +371,13 @@ async def _begin(job: Job, tasks: list[object]) -> None:
     if job.call == "watch":
         for _ in range(job.count):
             begun = countdown.begin(1)
-            tasks.append(_start(job.client, shared.watch(key, countdown.step, countdown.step)))
+            tasks.append(start_task(job.client, shared.watch(key, countdown.step, countdown.step)))
             await begun()
         clients = [shared]
     elif job.call in ("increment", "lock") or job.client == "etcd-client-py":
         clients = [await _connected(job) for _ in range(job.count)]
     meter = _Meter(job)
-    tasks += [_start(job.client, meter.repeat(partial(call, client, number))) for number, client in enumerate(clients)]
+    tasks += [start_task(job.client, meter.repeat(partial(call, client, number))) for number, client in enumerate(clients)]
 
 
 def main(job: Job) -> None:
@@ -389,11 +389,11 @@ def main(job: Job) -> None:
         await asyncio.Event().wait()
 
     if job.client == "BlockingClient":
-        _start(job.client, _begin(job, tasks))
+        start_task(job.client, _begin(job, tasks))
         threading.Event().wait()
     elif job.client == "TwistedClient":
         reactor = import_module("twisted.internet.reactor")
-        reactor.callWhenRunning(_start, job.client, _begin(job, tasks))
+        reactor.callWhenRunning(start_task, job.client, _begin(job, tasks))
         reactor.run()
     else:
         asyncio.run(with_asyncio())

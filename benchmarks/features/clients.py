@@ -5,6 +5,9 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import itertools
+import json
+import subprocess
+import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial, wraps
@@ -12,10 +15,12 @@ from typing import Any
 
 import pydantic
 
-from benchmarks.client_calls import CLIENTS, TTL_SECONDS, Countdown
+from benchmarks.client_calls import CLIENTS, TTL_SECONDS, Countdown, start_task
 from benchmarks.features.scenario import Call, Job, Scenario
 from benchmarks.latency_calls import EtcdClient
 
+#: So many gets take longer than one large list, so they meet each of its phases.
+GETS_COUNT = 50
 _numbers = itertools.count(1)
 
 
@@ -141,15 +146,85 @@ async def lock(client: Client, job: Job) -> None:
             await stack.enter_async_context(client.calls.lock(key.encode()))
 
 
+async def _run_once(client: Client, job: Job, period: int) -> bool:
+    """Run an empty job for a period, and return whether this client was the one that ran it."""
+    if not client.is_aetcd:
+        async with client.block(client.native.once(job.key, str(period))) as run:
+            return bool(run)
+    checkpoint, value = f"{job.prefix}done".encode(), b"%d" % period
+    async with client.calls.lock(job.key.encode()):
+        done = await client.native.get(checkpoint)
+        if done is not None and done.value == value:
+            return False
+        await client.native.put(checkpoint, value)
+        return True
+
+
 @_with_client
 async def run_job(client: Client, job: Job) -> None:
-    if client.is_aetcd:
+    assert await _run_once(client, job, next(_numbers))
+
+
+@asynccontextmanager
+async def _rivals(job: Job) -> AsyncIterator[Callable[[Callable[[Client], Awaitable[None]]], Awaitable[None]]]:
+    """Connect `job.size` clients, and yield a function that lets all of them do some work at once."""
+    countdown = Countdown(job.interface)
+    async with AsyncExitStack() as stack:
+        rivals = [await stack.enter_async_context(_connected(job)) for _ in range(job.size)]
+
+        async def together(work: Callable[[Client], Awaitable[None]]) -> None:
+            async def counted(client: Client) -> None:
+                await work(client)
+                countdown.step()
+
+            finished = countdown.begin(len(rivals))
+            tasks = [start_task(job.interface, counted(client)) for client in rivals]
+            await finished()
+            del tasks  # Until here, this reference kept asyncio from collecting them.
+
+        yield together
+
+
+async def contended_lock(job: Job) -> AsyncGenerator[Call]:
+    async def take(client: Client) -> None:
         async with client.calls.lock(job.key.encode()):
-            await client.native.get(f"{job.prefix}done".encode())
-            await client.calls.put(f"{job.prefix}done".encode())
-    else:
-        async with client.block(client.native.once(job.key, str(next(_numbers)))) as run:
-            assert run
+            pass
+
+    async with _rivals(job) as together:
+        yield partial(together, take)
+
+
+async def contended_job(job: Job) -> AsyncGenerator[Call]:
+    async def call() -> None:
+        period = next(_numbers)
+        runs: list[bool] = []
+
+        async def attempt(client: Client) -> None:
+            runs.append(await _run_once(client, job, period))
+
+        await together(attempt)
+        assert 1 == sum(runs)
+
+    async with _rivals(job) as together:
+        yield call
+
+
+async def gets_beside_lists(job: Job) -> AsyncGenerator[Call]:
+    """Time small calls while another process lists the job's keys again and again."""
+    words = [sys.executable, "-m", "benchmarks.features.lister", json.dumps(dataclasses.asdict(job))]
+    async with _connected(job) as client:
+
+        async def call() -> None:
+            for _ in range(GETS_COUNT):
+                await client.calls.get(job.key.encode())
+
+        with subprocess.Popen(words, stdout=subprocess.PIPE) as lister:
+            try:
+                assert lister.stdout
+                assert lister.stdout.readline(), "the lister has failed"
+                yield call
+            finally:
+                lister.kill()
 
 
 @_with_client

@@ -133,6 +133,9 @@ FEATURES = [
         "shared",
     ),
     Feature(
+        f"{clients.GETS_COUNT} gets beside lists of {{:,}} keys", (10_000,), _all_clients(clients.gets_beside_lists), "shared"
+    ),
+    Feature(
         "transaction of {} puts",
         (2, 128),
         {
@@ -188,6 +191,8 @@ FEATURES = [
         {COMMAND: command("hraft lock {key} -- true"), **_all_clients(clients.lock), ETCDCTL: command("etcdctl lock {key} true")},
     ),
     Feature("take and release {} locks", (10,), _all_clients(clients.lock)),
+    Feature("{} clients take one lock in turn", (2, 10), _all_clients(clients.contended_lock)),
+    Feature("{} clients try to run one job", (2, 10), _all_clients(clients.contended_job), only_on_etcd=(AETCD,)),
     Feature(
         "run a job once",
         (1,),
