@@ -3,13 +3,8 @@
 import pytest
 from twisted.internet.defer import CancelledError
 
-from hraft.cooperative_scheduler import (
-    PARKED_COUNT,
-    SHORT_STEPS_COUNT,
-    CooperativeScheduler,
-    restarted_if_large,
-    wait_behind_large_jobs,
-)
+from hraft.cooperative_scheduler import PARKED_COUNT, CooperativeScheduler
+from hraft.steps import SHORT_STEPS_COUNT, restarted_if_large, wait_behind_large_jobs
 from tests.support.watch_doubles import SteppingClock
 
 STEP_SECONDS = 2**-10

@@ -7,7 +7,6 @@ from dataclasses import replace
 from typing import Any
 
 from hraft import limits
-from hraft.cooperative_scheduler import Steps, no_steps
 from hraft.etcd.errors import INTERNAL, UNAUTHENTICATED, UNAVAILABLE, EtcdError, error_of
 from hraft.etcd.grpc_long_lived import LongLivedStream, error_in
 from hraft.etcd.grpc_stream import STOPPED, Server
@@ -17,6 +16,7 @@ from hraft.etcd.watch import GrpcWatch, watch_of
 from hraft.http.http2 import Http2Stream
 from hraft.http.problems import Problem
 from hraft.kv.store import KeyValueStore
+from hraft.steps import Steps, no_steps
 from hraft.web.store.watch_hub import Watcher
 
 #: The maximum combined size of a watch's key and range end. The limit exists because a watch keeps both in memory. It is far

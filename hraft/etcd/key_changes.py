@@ -14,10 +14,11 @@ from typing import TypeAlias, cast
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from hraft.cooperative_scheduler import CooperativeScheduler, Steps
+from hraft.cooperative_scheduler import CooperativeScheduler
 from hraft.kv.history import Event
 from hraft.kv.store import KeyValueStore
 from hraft.node import NodeService
+from hraft.steps import Steps
 from hraft.time_budget import LOCKS_TURN_SECONDS
 from hraft.web.store.watch_hub import SubscriptionIndex
 

@@ -10,7 +10,6 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hraft.cooperative_scheduler import Steps
 from hraft.errors import LeaseNotFound, LoginNeeded
 from hraft.etcd.errors import INTERNAL, UNAVAILABLE, UNKNOWN, EtcdError, check_key, error_of
 from hraft.etcd.messages import (
@@ -36,6 +35,7 @@ from hraft.kv.commands import Compare, DeleteRange, GrantLease, Put, Transaction
 from hraft.kv.records import Record
 from hraft.kv.results import LeaseGranted, Result, Transacted
 from hraft.node import NodeService
+from hraft.steps import Steps
 from hraft.web.permissions import READER, WRITER, Keys, LeaseAccess, check_keys, check_role, forbidden
 from hraft.web.plans import Call, Plan
 from hraft.web.store.watch_hub import WATCH_CHECK_SECONDS, Hub, Stream

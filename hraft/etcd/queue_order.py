@@ -14,10 +14,10 @@ from typing import TypeAlias
 from sortedcontainers import SortedList
 
 from hraft import limits
-from hraft.cooperative_scheduler import Steps
 from hraft.kv.ranges import prefix_end
 from hraft.kv.records import Record
 from hraft.kv.store import KeyValueStore
+from hraft.steps import Steps
 
 #: A queue with at most this many keys is not cached. Each search reads all its keys.
 SHORT_QUEUE_KEYS_COUNT = 32

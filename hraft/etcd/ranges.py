@@ -9,7 +9,6 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any, Final, TypeAlias
 
-from hraft.cooperative_scheduler import Steps
 from hraft.etcd.errors import (
     REFUSALS,
     EtcdError,
@@ -31,6 +30,7 @@ from hraft.kv.results import (
     DeleteDone,
 )
 from hraft.kv.store import KeyValueStore
+from hraft.steps import Steps
 from hraft.web.bodies import STEP_RECORDS_COUNT
 
 #: The number of keys to sort before yielding, so that the event loop is not blocked.

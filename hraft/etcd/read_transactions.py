@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from operator import eq, gt, lt, ne
 from typing import Any, Final
 
-from hraft.cooperative_scheduler import Steps
 from hraft.etcd.errors import REFUSALS, EtcdError, response_too_large
 from hraft.etcd.messages import (
     Compare,
@@ -23,6 +22,7 @@ from hraft.etcd.messages import (
 )
 from hraft.etcd.ranges import Found, build_range_response, key_value, look_up_current_range, look_up_range
 from hraft.kv.store import KeyValueStore
+from hraft.steps import Steps
 from hraft.web.bodies import STEP_RECORDS_COUNT
 
 _RELATIONS: Final = {CompareResult.EQUAL: eq, CompareResult.GREATER: gt, CompareResult.LESS: lt, CompareResult.NOT_EQUAL: ne}

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias, cast
 
 from hraft import limits
-from hraft.cooperative_scheduler import Steps
 from hraft.etcd.errors import (
     FAILING_LEASES,
     INVALID,
@@ -50,6 +49,7 @@ from hraft.kv.results import (
     TransactionDone,
 )
 from hraft.kv.store import KeyValueStore
+from hraft.steps import Steps
 from hraft.web.bodies import STEP_RECORDS_COUNT
 from hraft.web.permissions import touches_of
 from hraft.web.plans import Plan, Read, Then

@@ -34,7 +34,6 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from hraft import limits
-from hraft.cooperative_scheduler import Steps
 from hraft.http.admission import ASKED, GUEST_SECONDS, HOLDING, KEPT_SECONDS, NEW, SERVED, UNKNOWN, Admission, ConnectionPriority
 from hraft.http.h2_state import H2State
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
@@ -42,6 +41,7 @@ from hraft.http.messages import Sender, address_of
 from hraft.http.problems import NOT_DONE, Problem, retry_later, too_slow
 from hraft.http.turns import Scheduler
 from hraft.net.sockets import enable_options, send, set_dead_peer_timeout
+from hraft.steps import Steps
 from hraft.time_budget import SLICE_SECONDS, PostponedCall
 
 #: Every HTTP/2 connection begins with these bytes (RFC 9113, Section 3.4). HTTP/1.1 has no method named PRI.

@@ -15,7 +15,7 @@ from twisted.web.resource import Resource
 from zope.interface import implementer
 
 from hraft import limits
-from hraft.cooperative_scheduler import CooperativeScheduler, Steps
+from hraft.cooperative_scheduler import CooperativeScheduler
 from hraft.http.admission import (
     GRPC_GUESTS_COUNT,
     GUEST_GRACE_SECONDS,
@@ -34,6 +34,7 @@ from hraft.http.problems import NOT_DONE, Problem, retry_later, stopping
 from hraft.http.turns import Renewals, Scheduler
 from hraft.net.accept_pacing import AcceptPacing
 from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT, close_now
+from hraft.steps import Steps
 from hraft.time_budget import CONNECTIONS_TURN_SECONDS
 
 _WARNING_INTERVAL_SECONDS = 60.0

@@ -13,11 +13,11 @@ from itertools import groupby, repeat
 from operator import attrgetter
 from typing import Final, Literal, TypeAlias
 
-from hraft.cooperative_scheduler import Steps
 from hraft.kv.history import Event
 from hraft.kv.journals import ValueChange, value_changes
 from hraft.kv.keyspace import Keyspace
 from hraft.kv.ranges import is_within, prefix_end
+from hraft.steps import Steps
 
 #: The number of events or entries that one step examines.
 _STEP_ITEMS_COUNT: Final = 500

@@ -12,7 +12,8 @@ from operator import length_hint
 
 from twisted.internet.interfaces import IReactorTime
 
-from hraft.cooperative_scheduler import CooperativeScheduler, Steps
+from hraft.cooperative_scheduler import CooperativeScheduler
+from hraft.steps import Steps
 from hraft.time_budget import REQUESTS_TURN_SECONDS
 
 

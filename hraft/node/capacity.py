@@ -22,7 +22,7 @@ import sys
 from collections import deque
 from collections.abc import Sequence
 
-from hraft.cooperative_scheduler import CooperativeScheduler, Steps
+from hraft.cooperative_scheduler import CooperativeScheduler
 from hraft.errors import DiskFull, ProposalDropped, QuotaExceeded
 from hraft.member_names import name_of
 from hraft.node.environment import Environment
@@ -31,6 +31,7 @@ from hraft.node.interface import Quota
 from hraft.node.state_machine import Applier
 from hraft.raft.node import RaftNode
 from hraft.raft.types import Entry, size_of
+from hraft.steps import Steps
 from hraft.time_budget import APPLY_TURN_SECONDS
 
 #: An unresponsive voter does not count as having room, so it cannot make up for a full voter. A voter counts as unresponsive

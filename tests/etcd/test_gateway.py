@@ -16,7 +16,6 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft import limits
-from hraft.cooperative_scheduler import run_to_completion
 from hraft.errors import NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed
 from hraft.etcd.gateway import EtcdApi
 from hraft.etcd.messages import RangeRequest, RangeResponse, SortOrder, SortTarget, to_json
@@ -26,6 +25,7 @@ from hraft.http.turns import Scheduler
 from hraft.kv.commands import Put, Set, Transaction
 from hraft.kv.store import KeyValueStore
 from hraft.node.health import DISK_FULL, STATE_DIFFERS, Alarm
+from hraft.steps import run_to_completion
 from hraft.web.plans import Executor
 from tests.support.web_doubles import (
     AutoAdvancingClock,

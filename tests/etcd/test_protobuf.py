@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec import Struct
 
-from hraft.cooperative_scheduler import run_to_completion
 from hraft.etcd import messages as m
 from hraft.etcd.protobuf import decode, encode, framed_in_steps
+from hraft.steps import run_to_completion
 from hraft.web.bodies import STEP_RECORDS_COUNT
 
 HEADER = m.ResponseHeader(2**63 - 1, 5, 300, 2)

@@ -13,7 +13,6 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraft import limits
-from hraft.cooperative_scheduler import Steps
 from hraft.errors import ProposalDropped
 from hraft.http.messages import DONE, Request, Response
 from hraft.http.turns import (
@@ -28,6 +27,7 @@ from hraft.http.turns import (
 )
 from hraft.kv.commands import Set, SetMany
 from hraft.net.tls_connection import TLS_QUEUE_SECONDS, Secured
+from hraft.steps import Steps
 from hraft.time_budget import CATCH_UP_TURN_SECONDS, REQUESTS_TURN_SECONDS, SLICE_SECONDS, TLS_TURN_SECONDS, WATCH_TURN_SECONDS
 from hraft.web.store.watch_hub import WATCH_ROUND_EVENTS_COUNT
 from tests.support import certificates

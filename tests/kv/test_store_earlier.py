@@ -4,11 +4,11 @@ from random import Random
 
 import pytest
 
-from hraft.cooperative_scheduler import run_to_completion
 from hraft.kv import history
 from hraft.kv.commands import Compact, DeleteRange, Set, SetMany, Transaction, encode_command, is_within
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
+from hraft.steps import run_to_completion
 
 KEYS = [b"%02d" % number for number in range(30)]
 

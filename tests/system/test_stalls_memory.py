@@ -4,6 +4,7 @@ import tracemalloc
 
 import pytest
 
+from hraft import limits
 from hraft.kv.commands import Put
 from tests.support.requirements import needs_linux
 from tests.support.stalls.node import Node
@@ -51,3 +52,10 @@ def test_readers_of_locks_that_share_a_lease(node):
     [lease] = node.grant(1)
     node.put(Put(b"k/%d/%x" % (number, lease), b"", lease=lease) for number in range(5000))
     assert bytes_per_waiting_reader(node, "GET", "/v1/locks?limit=1") < READER_BYTES
+
+
+def test_readers_of_a_large_page_in_columns_get_it_one_after_the_other(node):
+    """Otherwise each of them would hold a copy of the values at the same time."""
+    node.put(Put(b"k/%d" % number, b"v" * 100_000) for number in range(5))
+    request = "GET", "/v1/kv?prefix=k/", b"", f"Accept: {limits.COLUMNS_TYPE}"
+    assert bytes_per_waiting_reader(node, *request) < READER_BYTES

@@ -12,9 +12,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from glob import escape, glob
 
+from hraft.cli.backup.snapshot_files import ReadOnlyFileSystem, has_store, opened, read_store
 from hraft.errors import BadCommand, Compacted, DirectoryUnusable, FormatUnknown, LogCorrupted, format_error
 from hraft.kv.commands import decode_command
-from hraft.kv.snapshot import STORE_START
 from hraft.kv.store import KeyValueStore
 from hraft.raft.types import ORIGIN, Configuration, Entry, EntryId, EntryKind, Snapshot
 from hraft.storage.commit_hint import read_commit_hint
@@ -31,15 +31,7 @@ from hraft.storage.files import File, FileSystem, LocalFile, LocalFileSystem, da
 from hraft.storage.log import SEGMENT_NAME, FoundLog, LogDamaged, read_log
 from hraft.storage.log_end import read_log_end
 from hraft.storage.missing_files import missing_beginning, missing_end
-from hraft.storage.snapshots import SNAPSHOT_NAME, Layout, read_layout, read_lines, snapshot_name, verified, verify
-
-
-class ReadOnlyFileSystem(LocalFileSystem):
-    """The local file system, with files that are opened read-only. Works on read-only media."""
-
-    def open(self, path: str) -> File:
-        return LocalFile(path, os.O_RDONLY)
-
+from hraft.storage.snapshots import SNAPSHOT_NAME, read_lines, snapshot_name, verified
 
 _BLOCK_BYTES = 4096
 
@@ -200,7 +192,7 @@ def identity_of(path: str) -> Identity | None:
 def guess_cluster_id(path: str) -> str:
     """Return the cluster id of a directory that has lost its node.json, as found in its other files; "" if none has it."""
     for name in sorted(glob(f"{escape(path)}/snapshots/*.jsonl"), reverse=True):
-        with suppress(LogCorrupted), _opened(name) as (_, layout):
+        with suppress(LogCorrupted), opened(name) as (_, layout):
             return layout.cluster_id
     end = read_log_end(_SalvagingFileSystem(), path, None)
     return "" if end is None else end.cluster_id
@@ -260,7 +252,6 @@ def _size_bytes(files: FileSystem, path: str) -> int:
 
 
 #: Enough of a snapshot's state to match `STORE_START`.
-_START_BYTES = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -318,41 +309,10 @@ def _path_of(contents: Contents, snapshot: Snapshot) -> str:
     return f"{contents.path}/snapshots/{snapshot_name(snapshot.id)}"
 
 
-def read_store(path: str) -> tuple[Layout, KeyValueStore]:
-    """Read the store from a snapshot or a backup. Raises LogCorrupted."""
-    with store_lines(path) as (layout, lines):
-        return layout, KeyValueStore().restored(lines)
-
-
-@contextmanager
-def verified_lines(path: str) -> Iterator[tuple[Layout, Iterator[bytes]]]:
-    """Verify a snapshot or backup file, and yield its layout and an iterator over its lines. Raises LogCorrupted."""
-    with _opened(path) as (file, layout):
-        verify(file.read, layout, path)
-        yield layout, read_lines(file.read, layout, path)
-
-
-@contextmanager
-def store_lines(path: str) -> Iterator[tuple[Layout, Iterator[bytes]]]:
-    """Yield the same as `verified_lines`, for a file that must contain the key-value store. Raises LogCorrupted.
-
-    The `with` block is expected to decode the lines as a key-value store. If it raises LogCorrupted, the error is replaced by one
-    that names the file and the likely cause.
-    """
-    with verified_lines(path) as (layout, lines):
-        try:
-            yield layout, lines
-        except LogCorrupted as error:
-            if not has_store(path):
-                problem = "has no key-value store, but the state of an application, which this command cannot read"
-                raise LogCorrupted(f"{path} {problem}") from error
-            raise LogCorrupted(f"{path}: {error}; if a later version of hraft wrote it, use that version") from error
-
-
 @contextmanager
 def lines_of(contents: Contents, snapshot: Snapshot) -> Iterator[Iterator[bytes]]:
     """Open a snapshot, and yield an iterator over the state machine's lines. The iterator may raise LogCorrupted."""
-    with _opened(_path_of(contents, snapshot)) as (file, layout):
+    with opened(_path_of(contents, snapshot)) as (file, layout):
         yield read_lines(file.read, layout, file.path)
 
 
@@ -362,21 +322,6 @@ def is_of_an_application(contents: Contents) -> bool | None:
     Return None if there is no valid snapshot to tell from.
     """
     return None if contents.newest is None else not has_store(_path_of(contents, contents.newest))
-
-
-def has_store(path: str) -> bool:
-    """Return whether a snapshot or backup file contains the key-value store, as opposed to an application's own state."""
-    with _opened(path) as (file, layout), unreadable_as_damage(path):
-        return STORE_START.match(file.read(layout.lines_start, _START_BYTES)) is not None
-
-
-@contextmanager
-def _opened(path: str) -> Iterator[tuple[File, Layout]]:
-    file = ReadOnlyFileSystem().open(path)
-    try:
-        yield file, read_layout(file.read, file.size(), path)
-    finally:
-        file.close()
 
 
 def _out_of_reach(contents: Contents, index: int) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from hraft.cli.backup.data_directory import has_store
+from hraft.cli.backup.snapshot_files import has_store
 from hraft.cli.backup.store_copy import Copy, read_copy
 from hraft.cli.session import Session, is_without_leader
 from hraft.client.client import Client

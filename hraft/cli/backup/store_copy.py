@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from itertools import chain, islice
 
-from hraft.cli.backup.data_directory import store_lines
+from hraft.cli.backup.snapshot_files import store_lines
 from hraft.feature_level import SUPPORTED_LEVEL
 from hraft.kv.snapshot import backup_time_seconds
 from hraft.kv.store import KeyValueStore

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Iterable
 from operator import attrgetter
 from zlib import crc32
@@ -64,11 +65,11 @@ def split(content: bytes, prefix: bytes) -> tuple[Header, bytes]:
 
     Raises UnusableCache if the file is damaged, has another format, or was written for a prefix other than `prefix`.
     """
-    first, _, rest = content.partition(b"\n")
+    first = io.BytesIO(content).readline()
     size_bytes = len(_last_line(b""))
     try:
         found_format, header = _ANY_HEADER.decode(first).format, None
-        if found_format == FORMAT and content[-size_bytes:] == _last_line(content[:-size_bytes]):
+        if found_format == FORMAT and content[-size_bytes:] == _last_line(memoryview(content)[:-size_bytes]):
             header = _HEADER.decode(first)
     except msgspec.DecodeError, ValueError, RecursionError:
         raise UnusableCache(_DAMAGED) from None
@@ -77,8 +78,8 @@ def split(content: bytes, prefix: bytes) -> tuple[Header, bytes]:
     if header.prefix != prefix:
         other = header.prefix.decode("utf-8", "backslashreplace")
         raise UnusableCache(f"it has the keys of the prefix {other!r}; give each mirror its own file")
-    return header, rest[:-size_bytes]
+    return header, content[len(first) : -size_bytes]
 
 
-def _last_line(content: bytes) -> bytes:
+def _last_line(content: bytes | memoryview) -> bytes:
     return b'{"crc":"%08x"}\n' % crc32(content)

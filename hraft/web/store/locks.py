@@ -22,12 +22,12 @@ from klein import Klein
 from msgspec import UNSET
 
 from hraft import limits
-from hraft.cooperative_scheduler import Steps, restarted_if_large
 from hraft.http.messages import Request, Response
 from hraft.kv.commands import prefix_end
 from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.store import KeyValueStore
 from hraft.lock_keys import Kind, LockHolder, holders_count, lock_of, read_holder
+from hraft.steps import Steps, restarted_if_large
 from hraft.web.bodies import KeyDocument, encoded_items, json_response
 from hraft.web.parameters import PREFIX, Number, QueryParameters
 from hraft.web.permissions import READER, Keys

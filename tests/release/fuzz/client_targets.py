@@ -52,7 +52,9 @@ def _answers(data: bytes) -> None:
 def _answer_samples() -> list[bytes]:
     random = Random("answers")
     kinds = [kind for kind in vars(encoding).values() if isinstance(kind, type) and issubclass(kind, msgspec.Struct)]
-    return [msgspec.json.encode(value_of(kind, random)) for kind in kinds for _ in range(4)]
+    pages = [msgspec.msgpack.encode(encoding._ColumnsPage(2, 1, ([b"a"], [b"1"], [1], [2], [2], [None]), b"a"))]
+    kinds.remove(encoding._ColumnsPage)
+    return [msgspec.json.encode(value_of(kind, random)) for kind in kinds for _ in range(4)] + pages
 
 
 def _endpoint_samples() -> list[bytes]:

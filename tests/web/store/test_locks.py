@@ -7,10 +7,10 @@ from unittest import mock
 
 import msgspec
 
-from hraft.cooperative_scheduler import run_to_completion
 from hraft.kv.commands import Put, Set, Transaction
 from hraft.kv.store import KeyValueStore
 from hraft.lock_keys import LockHolder, write_holder
+from hraft.steps import run_to_completion
 from hraft.web.store.locks import _listed
 from tests.support.counted_calls import calls_in
 from tests.support.web_doubles import WireTestCase
