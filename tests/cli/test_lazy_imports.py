@@ -2,12 +2,14 @@
 
 import re
 import shlex
+import signal
 import subprocess
 import sys
 
 import pytest
 
 from hraft.__main__ import _BRIEF_COMMANDS
+from tests.support.requirements import needs_posix
 
 pytestmark = pytest.mark.edge
 
@@ -97,3 +99,25 @@ def test_a_holder_imports_nothing_once_its_command_runs(cluster, line):
     words = [sys.executable, "-c", LATE_IMPORTS, "--endpoints", f"127.0.0.1:{node.http_port}", *line.split()]
     done = subprocess.run(words, capture_output=True, text=True, env=cluster.environment, timeout=120)
     assert "children: True\n" == done.stdout
+
+
+#: Sends Ctrl-C when the module in the first argument is imported. Like the first process of a container, it can't kill itself.
+INTERRUPTED = """
+import os, signal, sys
+from hraft.__main__ import main
+module = sys.argv.pop(1)
+signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.raise_signal = lambda number: None
+sys.addaudithook(lambda event, arguments: event == "import" and arguments[0] == module and os.kill(os.getpid(), signal.SIGINT))
+main()
+"""
+
+
+@needs_posix
+@pytest.mark.parametrize("module", ["click", "hraft.cli.printing", "hraft.client.routing.caller", "ssl"])
+@pytest.mark.parametrize("line", ["put a 1", "status"])
+def test_ctrl_c_during_any_import_ends_the_command_silently(line, module):
+    words = [sys.executable, "-c", INTERRUPTED, module, "--endpoints", "127.0.0.1:1", "--timeout", "0.05", *line.split()]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=120)
+    assert done.returncode in (-signal.SIGINT, 128 + signal.SIGINT)  # A shell shows both as 130.
+    assert "" == done.stdout + done.stderr
