@@ -40,7 +40,8 @@ def test_the_judge_sees_loops_without_calls_and_copies(source):
 
 
 def test_the_judge_sees_quadratic_work():
-    assert "the work grows" in faults_of("for _ in range(size): pass", lambda size: size // 100)
+    """The loop is long, so that it does not matter whether a tick of the node falls into the only turn of the small size."""
+    assert "the work grows" in faults_of("for _ in range(10 * size): pass", lambda size: size // 100)
 
 
 def test_the_judge_accepts_linear_work_in_short_turns():
