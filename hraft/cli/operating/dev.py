@@ -29,24 +29,33 @@ FIRST_HTTP_PORT, FIRST_RAFT_PORT = 11000, 12000
 #: If a port is in use, the port this much higher is tried next. The ports in between are skipped, because nodes that are started
 #: by hand often use them.
 _PORTS_STEP = 100
+_LAST_PORT = 65535
 #: The polling interval for user input and for nodes that have exited.
 _LOOK_SECONDS = 0.2
 
 
 @click.command()
 @click.argument("directory", required=False, type=click.Path(file_okay=False, path_type=Path))
-def dev(directory: Path | None) -> None:
+@click.option(
+    "--port",
+    type=click.IntRange(1, _LAST_PORT - 2 * NODES_COUNT + 1),
+    help=f"HTTP port of the first node.  [default: {FIRST_HTTP_PORT}, or a free one]",
+)
+def dev(directory: Path | None, port: int | None) -> None:
     """Run three nodes on this machine until Ctrl-C.
 
     The nodes keep their data and logs in DIRECTORY. By default they use a temporary directory, which is deleted at the end.
+
+    To run a cluster for each of your projects, give each its own --port. The nodes then use that port and the next five, and the
+    command fails if one of them is in use.
     """
     try:
-        _run(directory)
+        _run(directory, port)
     except HraftError as error:
         raise click.ClickException(str(error)) from error
 
 
-def _run(directory: Path | None) -> None:
+def _run(directory: Path | None, port: int | None) -> None:
     for number in terminating_signals():
         if signal.getsignal(number) == signal.SIG_DFL:  # Ignored signals stay ignored, as `nohup` requires.
             signal.signal(number, _exit)
@@ -57,7 +66,8 @@ def _run(directory: Path | None) -> None:
             directory = Path(stack.enter_context(TemporaryDirectory(prefix="hraft-dev-")))
         directory.mkdir(parents=True, exist_ok=True)
         _check_first_node(directory)
-        nodes = _create_nodes(directory, stack)
+        ports = _usual_ports(stack) if port is None else _ports_from(port, stack)
+        nodes = _create_nodes(directory, ports[:NODES_COUNT], ports[NODES_COUNT:])
         stack.callback(_stop, nodes)
         try:
             _start(nodes)
@@ -83,14 +93,29 @@ def _check_first_node(directory: Path) -> None:
         )
 
 
-def _create_nodes(directory: Path, stack: ExitStack) -> list[NodeProcess]:
-    """Return the nodes, not yet started. They use the default ports, or other free ports where the defaults are in use."""
-    http_ports, raft_ports = (
-        [stack.enter_context(_reserve_port(first + number)).getsockname()[1] for number in range(NODES_COUNT)]
-        for first in (FIRST_HTTP_PORT, FIRST_RAFT_PORT)
-    )
-    if http_ports[0] != FIRST_HTTP_PORT:
+def _usual_ports(stack: ExitStack) -> list[int]:
+    """Reserve and return the nodes' HTTP ports, followed by their Raft ports. Where a default is in use, choose another port."""
+    defaults = [first + number for first in (FIRST_HTTP_PORT, FIRST_RAFT_PORT) for number in range(NODES_COUNT)]
+    ports = [_reserve_free_port(port, stack) for port in defaults]
+    if ports[0] != FIRST_HTTP_PORT:
         click.echo(f"Port {FIRST_HTTP_PORT} is in use, so clients need the endpoints below to reach this cluster.", err=True)
+    return ports
+
+
+def _ports_from(first_port: int, stack: ExitStack) -> list[int]:
+    """Like `_usual_ports`, but reserve consecutive ports, and raise HraftError if one is in use."""
+    ports = list(range(first_port, first_port + 2 * NODES_COUNT))
+    for port in ports:
+        try:
+            _reserve_port(port, stack)
+        except OSError as error:
+            way_out = f"the cluster needs the ports {ports[0]} to {ports[-1]}, so choose another --port"
+            raise HraftError(f"cannot listen on localhost:{port}: {os.strerror(error.errno or 0).lower()}; {way_out}") from error
+    return ports
+
+
+def _create_nodes(directory: Path, http_ports: list[int], raft_ports: list[int]) -> list[NodeProcess]:
+    """Return the nodes, not yet started."""
     nodes = []
     for number, (http_port, raft_port) in enumerate(zip(http_ports, raft_ports, strict=True)):
         data = directory / f"node{number}"
@@ -102,22 +127,27 @@ def _create_nodes(directory: Path, stack: ExitStack) -> list[NodeProcess]:
     return nodes
 
 
-def _reserve_port(usual_port: int) -> socket.socket:
-    """Find a free TCP port, preferably `usual_port`, and return a socket that is bound to the UDP port with the same number.
+def _reserve_free_port(usual_port: int, stack: ExitStack) -> int:
+    """Reserve and return a free port, preferably `usual_port`."""
+    for port in range(usual_port, 2**15, _PORTS_STEP):
+        try:
+            _reserve_port(port, stack)
+            return port
+        except OSError as error:
+            reason = error.strerror
+    raise HraftError(f"cannot find a free port on localhost: {reason}")
+
+
+def _reserve_port(port: int, stack: ExitStack) -> None:
+    """Check that a TCP port is free, and bind the UDP port with the same number until `stack` is closed. Raises OSError.
 
     The UDP socket reserves the port number. It keeps a second `hraft dev` from choosing the TCP port while the node is still
     starting or has been killed. Otherwise the nodes of the second `hraft dev` could join this cluster.
     """
-    for port in range(usual_port, 2**15, _PORTS_STEP):
-        reservation = socket.socket(type=socket.SOCK_DGRAM)
-        try:
-            reservation.bind(("localhost", port))
-            socket.create_server(("localhost", port)).close()
-            return reservation
-        except OSError as error:
-            reservation.close()
-            reason = error.strerror
-    raise HraftError(f"cannot find a free port on localhost: {reason}")
+    with ExitStack() as attempt:
+        attempt.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind(("localhost", port))
+        socket.create_server(("localhost", port)).close()
+        stack.enter_context(attempt.pop_all())
 
 
 def _start(nodes: list[NodeProcess]) -> None:

@@ -14,7 +14,8 @@ from typing import IO
 
 import pytest
 
-from hraft.cli.operating.dev import _create_nodes
+from hraft.cli.operating.dev import _usual_ports
+from tests.support.ports import free_port_block
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster
 
 pytestmark = pytest.mark.integration
@@ -103,10 +104,23 @@ def test_three_nodes_in_one_terminal(cluster: ProcessCluster, terminals: list[Te
     assert [] == [number for number in terminals[-1].node_processes() if Path(f"/proc/{number}").exists()]
 
 
-def test_two_commands_choose_other_ports_even_while_their_nodes_do_not_run(tmp_path):
+def test_two_commands_choose_other_ports_even_while_their_nodes_do_not_run():
     with ExitStack() as stack:
-        nodes = [*_create_nodes(tmp_path / "first", stack), *_create_nodes(tmp_path / "second", stack)]
-        assert 6 == len({node.url for node in nodes})
+        assert 12 == len({*_usual_ports(stack), *_usual_ports(stack)})
+
+
+def test_two_projects_each_have_a_cluster(cluster, terminals):
+    first_port = free_port_block(12)
+    for port in (first_port, first_port + 6):
+        terminals.append(Terminal(cluster, "--port", str(port)))
+        terminals[-1].wait_for("Ctrl-C")
+        assert f"HRAFT_ENDPOINTS=http://localhost:{port}," in terminals[-1].output
+        terminals[-1].hraft("put", "port", str(port))
+    assert f"{first_port}\n" == terminals[0].hraft("get", "port")
+
+    terminals.append(Terminal(cluster, "--port", str(first_port)))
+    terminals[-1].wait_for(f"cannot listen on localhost:{first_port}")
+    assert terminals[-1].process.wait(PATIENCE_SECONDS) > 0
 
 
 def test_a_missing_first_directory_is_explained_before_any_node_starts(cluster, terminals):
