@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import inspect
 import itertools
@@ -250,6 +251,70 @@ async def watch(job: Job) -> AsyncGenerator[Call]:
             await client.calls.put(job.key.encode())
             for next_change in watches:
                 await completed(next_change())
+
+        yield call
+
+
+async def watch_with_timeout(job: Job) -> AsyncGenerator[Call]:
+    async with _connected(job) as client, AsyncExitStack() as stack:
+        if client.is_aetcd:
+            next_event = await stack.enter_async_context(client.watch(job.key.encode()))
+
+            def next_change() -> Any:
+                return asyncio.wait_for(completed(next_event()), TTL_SECONDS)
+        else:
+            changes = await stack.enter_async_context(client.block(client.native.watch(job.key)))
+
+            def next_change() -> Any:
+                return changes.next_change(TTL_SECONDS)
+
+        async def call() -> None:
+            await client.calls.put(job.key.encode())
+            assert await completed(next_change())
+
+        yield call
+
+
+async def fenced_writes(job: Job) -> AsyncGenerator[Call]:
+    """Put a key with a ttl, and delete it. On etcd, each write is a transaction that checks the lock's key."""
+    key = job.key.encode()
+    async with _connected(job) as client:
+        if client.is_aetcd:
+            operations, lock_key = client.native.transactions, key + b"-lock"
+            is_held = [operations.create(lock_key) == (await client.native.put(lock_key, b"")).header.revision]
+
+            async def on_etcd() -> None:
+                granted = await client.native.lease(TTL_SECONDS)
+                for write in (operations.put(key, b"v", lease=granted), operations.delete(key)):
+                    assert (await client.native.transaction(is_held, [write], []))[0]
+
+            yield on_etcd
+            return
+        async with client.block(client.native.lock(key + b"-lock")) as hold:
+
+            async def call() -> None:
+                await completed(hold.put(key, b"v", ttl_seconds=TTL_SECONDS))
+                assert await completed(hold.delete(key))
+
+            yield call
+
+
+async def list_holders(job: Job) -> AsyncGenerator[Call]:
+    """On etcd, which has no semaphore, list a key for each holder."""
+    async with _connected(job) as client, AsyncExitStack() as stack:
+        for key in job.keys:
+            if client.is_aetcd:
+                await client.calls.put(key.encode())
+            else:
+                await stack.enter_async_context(
+                    client.block(client.native.lock(job.key, limit=job.size, ttl_seconds=TTL_SECONDS))
+                )
+
+        async def call() -> None:
+            if client.is_aetcd:
+                assert job.size == await client.calls.list(job.prefix.encode())
+            else:
+                assert job.size == len(await completed(client.native.lock(job.key).holders()))
 
         yield call
 

@@ -176,6 +176,7 @@ FEATURES = [
     ),
     Feature("grant a lease, put {} keys, and revoke it", (2, 20), _all_clients(clients.lease)),
     Feature("a put reaches {} watches", (2, 50), _all_clients(clients.watch)),
+    Feature("a put reaches a watch with a timeout", (1,), _all_clients(clients.watch_with_timeout), only_on_etcd=(AETCD,)),
     Feature(
         "watch {:,} past changes",
         (100, 5_000),
@@ -191,6 +192,8 @@ FEATURES = [
         {COMMAND: command("hraft lock {key} -- true"), **_all_clients(clients.lock), ETCDCTL: command("etcdctl lock {key} true")},
     ),
     Feature("take and release {} locks", (10,), _all_clients(clients.lock)),
+    Feature("put with a ttl and delete, under a lock", (1,), _all_clients(clients.fenced_writes), only_on_etcd=(AETCD,)),
+    Feature("list the {} holders of a semaphore", (2, 50), _all_clients(clients.list_holders), only_on_etcd=(AETCD,)),
     Feature("{} clients take one lock in turn", (2, 10), _all_clients(clients.contended_lock)),
     Feature("{} clients try to run one job", (2, 10), _all_clients(clients.contended_job), only_on_etcd=(AETCD,)),
     Feature(
