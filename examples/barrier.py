@@ -1,0 +1,46 @@
+"""A barrier, at which a number of workers wait for each other (docs/use/workers.md).
+
+Each waiting worker has the key `BARRIER/worker-NAME`, whose revision is the time of its arrival. The key `BARRIER/opened` holds
+the revision of the last arrival that may pass. Later arrivals count towards the next round.
+"""
+
+import asyncio
+
+from hraft import AsyncioClient, Compare, Delete, LeaseLost, Put
+
+
+async def wait_at_barrier(
+    client: AsyncioClient, barrier: str, worker: str, workers_count: int, *, timeout_seconds: float, ttl_seconds: float = 15
+) -> None:
+    """Wait until `workers_count` workers with different names wait at the barrier, and then return in all of them.
+
+    Raises TimeoutError after `timeout_seconds`, and the other workers then do not count this one. Raises LeaseLost if this worker
+    was unresponsive for `ttl_seconds`, or if another worker has arrived under the same name.
+    """
+    now = asyncio.get_running_loop().time
+    deadline = now() + timeout_seconds
+    opened_key, workers_prefix = f"{barrier}/opened", f"{barrier}/worker-"
+    async with client.lease(ttl_seconds) as lease:
+        # A worker that has crashed and restarted replaces its earlier key, so it does not count twice.
+        own = await client.put(workers_prefix + worker, "", lease=lease)
+        while True:
+            page = await client.get_many(f"{barrier}/")
+            pairs = {pair.key.decode(): pair for pair in page}
+            arrivals = sorted(pair.mod_revision for key, pair in pairs.items() if key.startswith(workers_prefix))
+            if own.revision not in arrivals:
+                raise LeaseLost(f"{worker!r} no longer counts at the barrier {barrier!r}")
+            opened = pairs.get(opened_key)
+            last_passed = int(opened.value) if opened else 0
+            if own.revision <= last_passed:
+                return
+            waiting = [revision for revision in arrivals if revision > last_passed]
+            # Opening the barrier and giving up both write `opened_key`, so only one of them can act on this page.
+            is_unchanged = Compare(opened_key).mod_revision == (opened.mod_revision if opened else 0)
+            if len(waiting) >= workers_count:
+                await client.txn([is_unchanged], [Put(opened_key, str(waiting[workers_count - 1]))])
+            elif now() < deadline:
+                async with client.watch(opened_key, since=page.revision) as watch:
+                    # Wake up now and then, to notice if our own lease has ended.
+                    await watch.next_change(min(deadline - now(), ttl_seconds))
+            elif await client.txn([is_unchanged], [Put(opened_key, str(last_passed)), Delete(own.key)]):
+                raise TimeoutError(f"only {len(waiting)} of {workers_count} workers have reached the barrier {barrier!r}")
