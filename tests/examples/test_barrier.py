@@ -138,16 +138,21 @@ def test_workers_pass_in_groups(hraft_cluster):
     assert 6 == cluster.run(main()).count(None)
 
 
-@pytest.mark.parametrize("delay_ms", range(900, 1100, 10))
-def test_a_timeout_beside_the_last_arrival_ends_alike_for_both(hraft_cluster, delay_ms):
+def test_a_worker_that_times_out_while_another_opens_the_barrier_is_not_counted(hraft_cluster):
     cluster = hraft_cluster()
+    slow_client = cluster.client()
+    send = slow_client.txn
 
-    async def wait(name, delay_seconds):
+    async def send_late(*arguments):
+        await asyncio.sleep(2)
+        return await send(*arguments)
+
+    async def wait(client, name, delay_seconds):
         await asyncio.sleep(delay_seconds)
-        await wait_at_barrier(cluster.client(), "barrier", name, 2, timeout_seconds=1)
+        await wait_at_barrier(client, "barrier", name, 2, timeout_seconds=1)
 
     async def main():
-        return await asyncio.gather(wait("a", 0), wait("b", delay_ms / 1000), return_exceptions=True)
+        return await asyncio.gather(wait(cluster.client(), "a", 0), wait(slow_client, "b", 0.5), return_exceptions=True)
 
-    first, second = cluster.run(main())
-    assert type(first) is type(second)
+    slow_client.txn = send_late
+    assert [TimeoutError, TimeoutError] == list(map(type, cluster.run(main())))
