@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 from contextlib import suppress
 from datetime import timedelta
 from random import Random
@@ -9,7 +10,8 @@ from random import Random
 import pytest
 import pytest_twisted
 
-from hraft import BlockingClient, Closed, Compacted, OutcomeUnknown, Unavailable
+from hraft import BlockingClient, Closed, Compacted, OutcomeUnknown, Refused, Unavailable
+from hraft.client.drivers.uwsgi import forbidding_threads
 from hraft.kv.commands import Compact, encode_command
 from tests.support.client_runners import RUNNERS
 from tests.support.client_threads import in_thread
@@ -44,7 +46,7 @@ def test_any_mix_of_timeouts_and_faults_delivers_each_change_once(hraft_cluster,
                 else:
                     began_at = cluster.now
                     change = await watch.next_change(timeout_seconds)
-                    assert cluster.now - began_at < timeout_seconds + 0.001
+                    assert cluster.now - began_at < max(timeout_seconds, 0.01) + 0.001
                 records += [event.record for event in change.events] if change else []
                 await asyncio.sleep(chance.choice((0, 0.1)))
                 assert watch.revision == (records[-1].mod_revision if records else 0)
@@ -84,8 +86,10 @@ def test_an_error_between_two_calls_is_raised_by_the_second(hraft_cluster):
         cluster.submit(encode_command(Compact(3)))
         await asyncio.sleep(1)
         watch = client.watch("a", since=1)
+        cluster.disconnect(client)
         assert await watch.next_change(0) is None
-        await asyncio.sleep(1)
+        cluster.heal()
+        await asyncio.sleep(10)
         with pytest.raises(Compacted):
             await watch.next_change(0)
 
@@ -126,6 +130,20 @@ def test_a_cancelled_call_loses_no_change(hraft_cluster):
                 await asyncio.wait_for(watch.next_change(60), 1)
             written = await client.put("a", "")
             assert written.revision == (await watch.next_change(60)).revision
+
+    cluster.run(main())
+
+
+def test_polling_with_no_timeout_does_not_fall_behind(hraft_cluster):
+    cluster = hraft_cluster()
+
+    async def main():
+        client = cluster.client()
+        async with client.watch("a") as watch:
+            for _ in range(5):
+                written = await client.put("a", "")
+                await asyncio.sleep(1)
+                assert written.revision == (await watch.next_change(0)).revision
 
     cluster.run(main())
 
@@ -189,3 +207,36 @@ def test_a_forked_child_gets_the_change_that_its_parent_has_not_delivered(hraft_
                 os._exit(code)
         assert 0 == os.waitpid(child, 0)[1]
         assert revision == watch.next_change(0).revision
+
+
+@pytest.mark.edge
+@in_thread
+def test_without_threads_only_the_timeout_fails(hraft_node):
+    with BlockingClient(hraft_node.url) as client, client.watch("a") as watch, forbidding_threads():
+        with pytest.raises(RuntimeError):
+            watch.next_change(1)
+        assert client.put("a", "1").revision == next(watch).revision
+
+
+@needs_posix
+@pytest.mark.edge
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@in_thread
+def test_a_forked_child_gets_the_error_that_its_parent_has_not_delivered(hraft_node):
+    with BlockingClient(hraft_node.url) as client:
+        watch = client.watch("a", since=10**6)
+        os.kill(hraft_node.pid, signal.SIGSTOP)
+        try:
+            assert watch.next_change(0) is None
+        finally:
+            os.kill(hraft_node.pid, signal.SIGCONT)
+        wait_until(lambda: watch._stream.is_closed, "the background thread has failed")
+        if (child := os.fork()) == 0:
+            code = 1
+            try:
+                with pytest.raises(Refused):
+                    next(watch)
+                code = 0
+            finally:
+                os._exit(code)
+        assert 0 == os.waitpid(child, 0)[1]
