@@ -5,8 +5,9 @@ the revision of the last arrival that may pass. Later arrivals count towards the
 """
 
 import asyncio
+from contextlib import suppress
 
-from hraft import AsyncioClient, Compare, Delete, LeaseLost, Put
+from hraft import AsyncioClient, Compacted, Compare, Delete, LeaseLost, Put
 
 
 async def wait_at_barrier(
@@ -30,7 +31,8 @@ async def wait_at_barrier(
             if own.revision not in arrivals:
                 raise LeaseLost(f"{worker!r} no longer counts at the barrier {barrier!r}")
             opened = pairs.get(opened_key)
-            last_passed = int(opened.value) if opened else 0
+            # A value above the key's own revision was imported from another cluster.
+            last_passed = min(int(opened.value), opened.mod_revision) if opened else 0
             if own.revision <= last_passed:
                 return
             waiting = [revision for revision in arrivals if revision > last_passed]
@@ -39,8 +41,9 @@ async def wait_at_barrier(
             if len(waiting) >= workers_count:
                 await client.txn([is_unchanged], [Put(opened_key, str(waiting[workers_count - 1]))])
             elif now() < deadline:
-                async with client.watch(opened_key, since=page.revision) as watch:
-                    # Wake up now and then, to notice if our own lease has ended.
-                    await watch.next_change(min(deadline - now(), ttl_seconds))
+                with suppress(Compacted):  # A restore ends all watches.
+                    async with client.watch(opened_key, since=page.revision) as watch:
+                        # Wake up now and then, to notice if our own lease has ended.
+                        await watch.next_change(min(deadline - now(), ttl_seconds))
             elif await client.txn([is_unchanged], [Put(opened_key, str(last_passed)), Delete(own.key)]):
                 raise TimeoutError(f"only {len(waiting)} of {workers_count} workers have reached the barrier {barrier!r}")

@@ -2,9 +2,10 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from typing import Any
 
-from hraft import AsyncioClient, Compare, Lock, LockLost, Put
+from hraft import AsyncioClient, Compacted, Compare, Lock, LockLost, Put
 
 
 async def run_in_slot[T](
@@ -45,5 +46,6 @@ async def _claim_slot(client: AsyncioClient, lock: Lock, prefix: str, slots: Seq
             if key not in taken and await lock.txn([Put(key, "", lease=lock.lease)], compare=[Compare(key).version == 0]):
                 return slot
         # Other users were faster, so a slot that looked taken has become free, or is about to.
-        async with client.watch(prefix=prefix, since=page.revision) as watch:
-            await watch.next_change()
+        with suppress(Compacted):  # A restore ends all watches.
+            async with client.watch(prefix=prefix, since=page.revision) as watch:
+                await watch.next_change()

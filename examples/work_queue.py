@@ -6,7 +6,7 @@ A task is the key `QUEUE/tasks/ID`. A worker claims it with the lock `QUEUE/clai
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
-from hraft import AsyncioClient, Compacted, Delete, Increment, LockLost, LockTimeout, OutcomeUnknown, Put, Unavailable
+from hraft import AsyncioClient, Compacted, Compare, Delete, Increment, LockLost, LockTimeout, OutcomeUnknown, Put, Unavailable
 
 #: Receives the id and the payload of a task, and returns the writes that store its result.
 type Work = Callable[[str, bytes], Awaitable[Sequence[Put | Increment | Delete]]]
@@ -64,8 +64,10 @@ async def _attempt(client: AsyncioClient, queue: str, task_id: str, work: Work, 
         if task is None:  # Another worker has committed it just before our claim.
             return
         writes = await work(task_id, task.value)
+        # The task may have been deleted in the meantime, or replaced by another one with the same id after a restore.
+        is_same_task = Compare(key).mod_revision == task.mod_revision
         # The cluster only accepts this transaction while the claim is held. If it fails, the task is still there for a retry.
         with suppress(LockLost, OutcomeUnknown, Unavailable):
-            await claim.txn([Delete(key), *writes])
+            await claim.txn([Delete(key), *writes], compare=[is_same_task])
     finally:
         await claim.release()

@@ -138,7 +138,7 @@ def test_workers_pass_in_groups(hraft_cluster):
     assert 6 == cluster.run(main()).count(None)
 
 
-def test_a_worker_that_times_out_while_another_opens_the_barrier_is_not_counted(hraft_cluster):
+def test_a_worker_passes_if_the_barrier_opens_while_it_gives_up(hraft_cluster):
     cluster = hraft_cluster()
     slow_client = cluster.client()
     send = slow_client.txn
@@ -152,7 +152,19 @@ def test_a_worker_that_times_out_while_another_opens_the_barrier_is_not_counted(
         await wait_at_barrier(client, "barrier", name, 2, timeout_seconds=1)
 
     async def main():
-        return await asyncio.gather(wait(cluster.client(), "a", 0), wait(slow_client, "b", 0.5), return_exceptions=True)
+        return await asyncio.gather(wait(slow_client, "a", 0), wait(cluster.client(), "b", 2), return_exceptions=True)
 
     slow_client.txn = send_late
-    assert [TimeoutError, TimeoutError] == list(map(type, cluster.run(main())))
+    assert [None, None] == cluster.run(main())
+
+
+def test_the_key_of_a_cluster_with_higher_revisions_does_not_open_the_barrier(hraft_cluster):
+    """An export and an import bring such a key."""
+    cluster = hraft_cluster()
+
+    async def main():
+        await cluster.client().put("barrier/opened", "1000")
+        with pytest.raises(TimeoutError):
+            await wait_at_barrier(cluster.client(), "barrier", "a", 2, timeout_seconds=1)
+
+    cluster.run(main())

@@ -26,6 +26,7 @@ def check_seed(seed):
     async def main(process):
         async def work(slot):
             # The work of a process that is only disconnected is cancelled in time. A frozen process cannot do that.
+            # A lease is renewed after a third of its time, so an absence of two thirds can end it. Delays make that less.
             for other in users[slot]:
                 is_excused = other.loop.is_frozen and absent_seconds(workers, other) >= TTL_SECONDS / 2
                 assert other.crashed_at is not None or is_excused, f"seed {seed}: {slot} has two users"

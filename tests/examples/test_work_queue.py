@@ -127,3 +127,21 @@ def test_a_task_whose_work_fails_stays_in_the_queue(hraft_cluster):
         assert 0 == await client.count("queue/claims/")
 
     cluster.run(main())
+
+
+def test_a_task_that_is_replaced_during_its_work_is_not_committed_with_the_old_result(hraft_cluster):
+    """After a restore, a new task can get the id of one that is being worked on."""
+    cluster = hraft_cluster()
+    client = cluster.client()
+
+    async def work(task_id, payload):
+        if payload == b"old":
+            await client.put(f"queue/tasks/{task_id}", "new")
+        return [Put(b"results/" + payload, "")]
+
+    async def main():
+        await submit(client, "queue", "old")
+        await serve(client, "queue", work, idle_seconds=1)
+        return [pair.key async for pair in client.items("results/")]
+
+    assert [b"results/new"] == cluster.run(main())

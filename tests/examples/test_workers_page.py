@@ -48,6 +48,7 @@ def shell(cluster, tmp_path):
             return process
 
         start.folder = folder
+        start.admin = admin
         yield start
 
 
@@ -99,3 +100,15 @@ def test_a_rolling_deployment_stops_after_the_first_failure(shell):
     assert "good has 1.4\n" == output_of(shell(f"export HOST=good; {deploy}"))
     assert "bad has 1.4\n" == output_of(shell(f"export HOST=bad; {deploy}"), code=1)
     assert "" == output_of(shell(f"export HOST=later; {deploy}"), code=1)
+
+
+def test_a_worker_at_the_barrier_outlasts_a_restore(shell):
+    source = example("use/workers.md", "wait_at_barrier").replace('"shard0"), worker(client, "shard1")', "sys.argv[1])")
+    (shell.folder / "shard.py").write_text(f"import sys\n{source}")
+    shell.admin.run("backup", "backup.jsonl")
+    first = shell("exec python shard.py a")
+    wait_until(lambda: 0 == shell.admin.attempt("get", "web/steps/worker-a").returncode, "the first worker waits")
+    preview = shell.admin.attempt("restore", "backup.jsonl")
+    shell.admin.run("restore", "backup.jsonl", "--into", re.search(r"--into (\w+)", preview.stdout + preview.stderr)[1])
+    assert "loading\nmerging\n" == output_of(shell("exec python shard.py b"))
+    assert "loading\nmerging\n" == output_of(first)
