@@ -134,18 +134,13 @@ def test_a_cancelled_call_loses_no_change(hraft_cluster):
     cluster.run(main())
 
 
-def test_polling_with_no_timeout_does_not_fall_behind(hraft_cluster):
-    cluster = hraft_cluster()
-
-    async def main():
-        client = cluster.client()
-        async with client.watch("a") as watch:
-            for _ in range(5):
-                written = await client.put("a", "")
-                await asyncio.sleep(1)
-                assert written.revision == (await watch.next_change(0)).revision
-
-    cluster.run(main())
+@pytest.mark.edge
+@in_thread
+def test_polling_with_no_timeout_does_not_fall_behind(hraft_node, monkeypatch):
+    monkeypatch.setattr("hraft.client.watch._FIRST_WAIT_SECONDS", PATIENCE_SECONDS)  # The test's machine may be slow.
+    with BlockingClient(hraft_node.url) as client, client.watch("a") as watch:
+        for _ in range(20):
+            assert client.put("a", "").revision == watch.next_change(0).revision
 
 
 async def use_each_addition(client):
