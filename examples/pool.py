@@ -21,6 +21,8 @@ async def run_in_slot[T](
 
     Raises LockTimeout if all slots stay busy for `timeout_seconds`. If the slot is lost, cancels `work` and raises LockLost.
     """
+    if isinstance(slots, str) or len(set(slots)) < len(slots):
+        raise ValueError(f"slots must be a list of different names, and not {slots!r}")
     # The semaphore admits as many users as there are slots, in the order in which they have asked.
     lock = client.lock(pool, limit=len(slots), ttl_seconds=ttl_seconds, timeout_seconds=timeout_seconds, raise_if_lost=True)
     async with lock as hold:
@@ -36,13 +38,27 @@ async def run_in_slot[T](
             raise LockLost(f"lost the slot {slot!r} of the pool {pool!r}") from None
 
 
+async def in_thread[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    """Call a blocking function in a thread. If the caller is cancelled, still wait until the function has returned.
+
+    With `asyncio.to_thread`, Ctrl-C or a timeout would release the slot while the thread is still using it.
+    """
+    running = asyncio.get_running_loop().run_in_executor(None, function, *arguments)
+    try:
+        return await asyncio.shield(running)
+    finally:
+        while not running.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([running])
+
+
 async def _claim_slot(client: AsyncioClient, lock: Lock, prefix: str, slots: Sequence[str]) -> str:
     """Mark a free slot with a key, and return the slot. The key has the lock's lease, so the two always end together."""
     while True:
         page = await client.get_many(prefix)
         taken = {pair.key.decode() for pair in page}
         for slot in slots:
-            key = prefix + slot
+            key = f"{prefix}{slot}"
             if key not in taken and await lock.txn([Put(key, "", lease=lock.lease)], compare=[Compare(key).version == 0]):
                 return slot
         # Other users were faster, so a slot that looked taken has become free, or is about to.

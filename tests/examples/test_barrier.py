@@ -58,7 +58,13 @@ def check_seed(seed):
             timeout_seconds = process.chance.choice((0.5, 1, 20))
             try:
                 await wait_at_barrier(
-                    process.client, "barrier", process.name, len(NAMES), timeout_seconds=timeout_seconds, ttl_seconds=TTL_SECONDS
+                    process.client,
+                    "barrier",
+                    process.name,
+                    len(NAMES),
+                    step=0,
+                    timeout_seconds=timeout_seconds,
+                    ttl_seconds=TTL_SECONDS,
                 )
                 wait.outcome = "passed"
             except TimeoutError:
@@ -90,7 +96,7 @@ def test_no_worker_passes_early(seeds):
 def start_waiting(workers, name):
     async def main(process):
         try:
-            await wait_at_barrier(process.client, "barrier", name, 2, timeout_seconds=40, ttl_seconds=TTL_SECONDS)
+            await wait_at_barrier(process.client, "barrier", name, 2, step=0, timeout_seconds=40, ttl_seconds=TTL_SECONDS)
         except (LeaseLost, TimeoutError) as error:
             return type(error)
         return "passed"
@@ -132,7 +138,7 @@ def test_workers_pass_in_groups(hraft_cluster):
     cluster = hraft_cluster()
 
     async def main():
-        waits = [wait_at_barrier(cluster.client(), "barrier", name, 3, timeout_seconds=10) for name in "abcdefg"]
+        waits = [wait_at_barrier(cluster.client(), "barrier", name, 3, step=0, timeout_seconds=10) for name in "abcdefg"]
         return await asyncio.gather(*waits, return_exceptions=True)
 
     assert 6 == cluster.run(main()).count(None)
@@ -149,7 +155,7 @@ def test_a_worker_passes_if_the_barrier_opens_while_it_gives_up(hraft_cluster):
 
     async def wait(client, name, delay_seconds):
         await asyncio.sleep(delay_seconds)
-        await wait_at_barrier(client, "barrier", name, 2, timeout_seconds=1)
+        await wait_at_barrier(client, "barrier", name, 2, step=0, timeout_seconds=1)
 
     async def main():
         return await asyncio.gather(wait(slow_client, "a", 0), wait(cluster.client(), "b", 2), return_exceptions=True)
@@ -163,8 +169,21 @@ def test_the_key_of_a_cluster_with_higher_revisions_does_not_open_the_barrier(hr
     cluster = hraft_cluster()
 
     async def main():
-        await cluster.client().put("barrier/opened", "1000")
+        await cluster.client().put("barrier/0/2-workers/opened", "1000")
         with pytest.raises(TimeoutError):
-            await wait_at_barrier(cluster.client(), "barrier", "a", 2, timeout_seconds=1)
+            await wait_at_barrier(cluster.client(), "barrier", "a", 2, step=0, timeout_seconds=1)
 
     cluster.run(main())
+
+
+@pytest.mark.parametrize(("workers_count", "step"), [(2, 0), (3, 1)])
+def test_a_worker_at_another_step_or_with_another_count_does_not_open_the_barrier(hraft_cluster, workers_count, step):
+    """A worker that has restarted from the top arrives at an earlier step."""
+    cluster = hraft_cluster()
+
+    async def main():
+        first = wait_at_barrier(cluster.client(), "barrier", "a", 2, step=1, timeout_seconds=2)
+        second = wait_at_barrier(cluster.client(), "barrier", "b", workers_count, step=step, timeout_seconds=2)
+        return await asyncio.gather(first, second, return_exceptions=True)
+
+    assert [TimeoutError, TimeoutError] == list(map(type, cluster.run(main())))

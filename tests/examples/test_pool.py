@@ -2,12 +2,15 @@
 
 import asyncio
 from contextlib import closing, suppress
+from threading import Event
 
 import pytest
 
-from examples.pool import run_in_slot
+from examples.pool import in_thread, run_in_slot
 from hraft import LockLost, LockTimeout, OutcomeUnknown, Unavailable
 from tests.examples.simulated_workers import SEED_GROUPS, TTL_SECONDS, Workers
+from tests.support.client_runners import in_asyncio
+from tests.support.processes import PATIENCE_SECONDS
 
 SLOTS = ["gpu0", "gpu1"]
 NAMES = ["a", "b", "c", "d"]
@@ -90,3 +93,27 @@ def test_a_lost_slot_raises_lock_lost_and_a_cancelled_caller_is_cancelled(hraft_
         assert cancelled.cancelled()
 
     cluster.run(main())
+
+
+@pytest.mark.parametrize("slots", ["gpu0", ["gpu0", "gpu0"]])
+def test_a_string_or_a_repeated_slot_is_refused(hraft_cluster, slots):
+    cluster = hraft_cluster()
+    with pytest.raises(ValueError, match="a list of different names"):
+        cluster.run(run_in_slot(cluster.client(), "pool", slots, work_for_a_minute))
+
+
+def test_a_cancelled_caller_waits_for_its_thread():
+    may_end = Event()
+
+    async def main():
+        calling = asyncio.create_task(in_thread(may_end.wait, PATIENCE_SECONDS))
+        for _ in range(20):
+            await asyncio.sleep(0)
+            calling.cancel()
+        is_waiting = not calling.done()
+        may_end.set()
+        await asyncio.wait([calling])
+        assert is_waiting
+        assert calling.cancelled()
+
+    in_asyncio(main())

@@ -73,7 +73,7 @@ def test_a_pool_of_workers_finishes_the_queue_although_one_is_killed(shell):
     (shell.folder / "worker.py").write_text(example("use/workers.md", "def on_gpu").replace("ttl_seconds=15", "ttl_seconds=5"))
     (shell.folder / "model.py").write_text(
         "import os, signal\n"
-        "async def train(gpu, payload):\n"
+        "def train(gpu, payload):\n"
         "    if payload == b'3' and not os.path.exists('killed'):\n"
         "        open('killed', 'w').close()\n"
         "        os.kill(os.getpid(), signal.SIGKILL)\n"
@@ -100,6 +100,12 @@ def test_a_rolling_deployment_stops_after_the_first_failure(shell):
     assert "good has 1.4\n" == output_of(shell(f"export HOST=good; {deploy}"))
     assert "bad has 1.4\n" == output_of(shell(f"export HOST=bad; {deploy}"), code=1)
     assert "" == output_of(shell(f"export HOST=later; {deploy}"), code=1)
+    assert "" == output_of(shell(f"export HOST=later; {deploy.removesuffix('1.4')}"), code=2)
+
+    output_of(shell(allow))
+    (shell.folder / "install").write_text("#!/bin/sh\nkill -TERM $PPID\n")
+    output_of(shell(deploy), code=1)
+    output_of(shell("hraft get web/deploy/release"), code=1)
 
 
 def test_a_worker_at_the_barrier_outlasts_a_restore(shell):
@@ -107,7 +113,9 @@ def test_a_worker_at_the_barrier_outlasts_a_restore(shell):
     (shell.folder / "shard.py").write_text(f"import sys\n{source}")
     shell.admin.run("backup", "backup.jsonl")
     first = shell("exec python shard.py a")
-    wait_until(lambda: 0 == shell.admin.attempt("get", "web/steps/worker-a").returncode, "the first worker waits")
+    wait_until(
+        lambda: 0 == shell.admin.attempt("get", "web/steps/loading/2-workers/worker-a").returncode, "the first worker waits"
+    )
     preview = shell.admin.attempt("restore", "backup.jsonl")
     shell.admin.run("restore", "backup.jsonl", "--into", re.search(r"--into (\w+)", preview.stdout + preview.stderr)[1])
     assert "loading\nmerging\n" == output_of(shell("exec python shard.py b"))
