@@ -6,11 +6,10 @@
 import { currentPage, fragmentOf } from './address.js';
 import { byId, cell, countOf, make, say, showRows, timeOf } from './elements.js';
 import { JOB_SUFFIX } from './kinds.js';
-import { holderName, shownKey, visible } from './names.js';
-import { browse, readValues } from './requests.js';
+import { beginningOf, holderName, shownKey } from './names.js';
+import { browse, readPreviews } from './requests.js';
 
 const PAGE_COUNT = 200;
-const PERIOD_CHARACTERS_COUNT = 100;
 const LIMITS = 'A time is the start of the period, not of the run. A failed run leaves no record, so a job that has never succeeded is listed only while it runs.';
 
 // As in `hraft once --show`, any value with a digit counts as a period.
@@ -42,8 +41,9 @@ export class Jobs {
     this.holders = new Map(jobLocks.map(({ name, holder }) => [name, holder]));
     this.hasAllHolders = hasAllHolders;
     this.level = level;
+    // A search can take long, so the jobs that are already listed do not wait for it.
+    if (this.found || this.isSearching) await this.readPeriods();
     if (!this.isCostly && !this.isSearching) this.search();
-    else await this.readPeriods();
   }
 
   async search() {
@@ -76,10 +76,12 @@ export class Jobs {
     const { holders, hasAllHolders } = this;
     // A job that is listed only because it was running may have completed its first period since.
     const keys = [...new Set([...(this.found?.keys ?? []), ...holders.keys(), ...this.rows.keys()])].sort();
-    const { values, error } = await readValues(keys, this.level).then((values) => ({ values }), (error) => ({ error }));
+    const names = keys.map((key) => ({ key }));
+    const { previews, error } = await readPreviews(names, this.level).then((previews) => ({ previews }), (error) => ({ error }));
     if (turn !== this.readsCount) return;
     const jobs = keys.map((key, index) => {
-      const period = isPeriod(values?.[index]) ? values[index] : null;
+      const preview = previews?.[index];
+      const period = isPeriod(preview?.value) ? beginningOf(preview) : null;
       return { key, period, isPeriodKnown: !error, holder: holders.get(key), hasAllHolders };
     });
     const listed = jobs.filter(({ period, holder }) => error || period || holder);
@@ -106,8 +108,7 @@ function jobRow() {
     if (period) link.href = fragmentOf({ name: { key: `${job}/` } }, { key });
     else link.removeAttribute('href');
     say(link, shownKey({ key: job }));
-    if (period) say(periodCell, `${visible(period.slice(0, PERIOD_CHARACTERS_COUNT))}${period.length > PERIOD_CHARACTERS_COUNT ? '…' : ''}`);
-    else say(periodCell, isPeriodKnown ? 'none' : 'unknown');
+    say(periodCell, period ?? (isPeriodKnown ? 'none' : 'unknown'));
     if (holder) say(runningCell, holderName(holder));
     else say(runningCell, hasAllHolders ? 'no' : 'unknown');
   };

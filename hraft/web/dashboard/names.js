@@ -60,7 +60,17 @@ export function holderName({ host, user, description }) {
 }
 
 // /v1/browse returns only the first 100 bytes of each value, with the size of the whole value.
+const PREVIEW_BYTES = 100;
 export const isCut = ({ value = '', value_bytes: size }) => new TextEncoder().encode(value).length < size;
+
+// Shorten a whole record in the same way.
+export function previewOf(record) {
+  if (record.value === undefined) return { ...record, value_bytes: bytesOf(record.value_base64).length };
+  const bytes = new TextEncoder().encode(record.value);
+  // With `stream`, the decoder leaves out a character that the cut has split.
+  const value = new TextDecoder('utf-8', { ignoreBOM: true }).decode(bytes.slice(0, PREVIEW_BYTES), { stream: true });
+  return { ...record, value, value_bytes: bytes.length };
+}
 
 // Return the beginning of a value for a list.
 export function beginningOf(entry) {

@@ -87,7 +87,7 @@ def test_a_long_search_shows_its_progress_and_is_not_repeated(node, tab):
 
     tab.page.route("**/v1/browse?*contains=*", note_progress)
     search(tab, "needle")
-    tab.wait_for("#keys-note", "1 match among 20,001 keys, as of")
+    tab.wait_for("#keys-note", "1 match among 20,001 keys. Keys that are new since")
     for count in ("20,002", "20,003"):
         put(node, count, b"")
         tab.wait_for("#keys-count", count)
