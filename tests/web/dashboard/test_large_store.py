@@ -6,7 +6,7 @@ import pytest
 
 from hraft import limits
 from hraft.web.store.sizes import PAGE_KEYS_COUNT
-from tests.support.dashboard_steps import listed, put, save, search
+from tests.support.dashboard_steps import hold_lock, listed, put, save, search
 
 pytestmark = pytest.mark.long
 
@@ -131,3 +131,36 @@ def test_the_periods_of_jobs_are_read_before_the_search_when_the_page_is_opened_
     with tab.page.expect_request("**/v1/browse?*contains=/once"):
         tab.page.click("#to-locks")
     assert "release-2" in tab.text("#job-list")
+
+
+@pytest.mark.parametrize(("path", "name"), [("dashboard/locks", "lock"), ("v1/leases", "lease")])
+def test_locks_and_leases_that_cannot_be_read_again_are_not_listed(node, tab, path, name):
+    hold_lock(node, "deploy")
+    tab.page.click("#to-locks")
+    tab.wait_for(f"#{name}-list", "deploy")
+    tab.page.route(f"**/{path}?*", refuse)
+    tab.wait_for(f"#{name}s-note", "try again")
+    assert 0 == tab.page.locator(f"#{name}-list tr").count()
+    tab.page.unroute(f"**/{path}?*")
+    tab.wait_for(f"#{name}-list", "deploy")
+
+
+def test_a_lease_names_the_key_that_has_taken_it_over(node, tab):
+    lease = node.ask("PUT", "/v1/kv/first?ttl=600", b"").json()["lease"]
+    tab.page.click("#to-locks")
+    tab.wait_for("#lease-list", "first")
+    rename = [{"put": {"key": "second", "value": "", "lease": lease}}, {"delete": {"key": "first"}}]
+    node.ask("POST", "/v1/txn", {"then": rename})
+    tab.wait_for("#lease-list", "second")
+
+
+def test_the_latest_changes_warn_when_they_are_no_longer_the_latest(node, tab):
+    put(node, FLAG, b"on")
+    tab.page.click("#folder-history > summary")
+    tab.wait_for("#folder-history", FLAG)
+    assert tab.page.is_hidden("#folder-history .banner")
+    put(node, FLAG, b"off")
+    tab.page.wait_for_selector("#folder-history .banner:has-text('The store has changed')")
+    tab.page.click("#folder-history-refresh")
+    tab.wait_for("#folder-history li:first-child", "off")
+    assert tab.page.is_hidden("#folder-history .banner")
