@@ -11,7 +11,7 @@ import pytest
 
 from hraft.checkpoints import is_checkpoint
 from tests.support.browser import DashboardTab
-from tests.support.dashboard_steps import EVIL, put, stored
+from tests.support.dashboard_steps import EVIL, put, search, stored
 
 pytestmark = pytest.mark.long
 
@@ -224,3 +224,34 @@ def test_a_stray_keystroke_does_not_discard_a_restored_binary_value(node, tab):
     tab.page.keyboard.press("a")
     save(tab)
     assert "/w==" == node.ask("GET", "/v1/kv/logo").json().get("value_base64")
+
+
+def test_the_last_key_of_a_deleted_folder_can_be_restored(cluster, node, tab):
+    node.ask("POST", "/key", {f"web/{number:02}": f"value {number}" for number in range(80)})
+    node.ask("DELETE", "/v1/kv?prefix=web/")
+    tab.page.click(LATEST_CHANGES)
+    tab.page.click("#folder-history li:first-child summary")
+    tab.wait_for("#folder-history li:first-child summary", "80 keys")
+    assert [f"web/{number:02}" for number in range(80)] == tab.page.locator("#folder-history .change button").all_text_contents()
+    tab.page.click("#folder-history button:text-is('web/79')")
+    tab.page.click(RESTORE)
+    save(tab)
+    assert "value 79" == stored(cluster, "web/79")
+
+
+def test_a_very_large_revision_is_listed_in_parts(node, tab):
+    for folder in ("a", "b"):
+        node.ask("POST", "/key", {f"web/{folder}/{number:03}": "" for number in range(600)})
+    node.ask("DELETE", "/v1/kv?prefix=web/")
+    tab.page.click(LATEST_CHANGES)
+    tab.page.click("#folder-history summary:has-text('keys')")
+    tab.wait_for("#folder-history li summary", "At least 1,050 keys")
+    tab.page.dblclick("#folder-history :text-is('More keys')")
+    tab.wait_for("#folder-history li summary", "1,200 keys")
+    assert 1200 == tab.page.locator("#folder-history .change").count()
+    assert tab.page.is_hidden("#folder-history :text-is('More keys')")
+
+
+def test_a_search_without_matches_points_to_the_deleted_keys(tab):
+    search(tab, "gone")
+    tab.wait_for("#keys-note", "Deleted keys are listed under “Latest changes”")
