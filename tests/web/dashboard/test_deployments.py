@@ -274,3 +274,23 @@ def test_a_proxy_that_drops_the_host_header_is_named(cluster, browser, node, tab
     assert 0 == tab.page.locator("#no-script").count()
     with nginx(cluster, plain_nginx(node)) as proxy:
         DashboardTab(browser, proxy.address).page.wait_for_selector("#no-script:has-text('Host header')")
+
+
+@pytest.mark.parametrize(
+    ("fragment", "note", "words"), [("#locks", "#locks-note", "You only see locks"), ("#keys", "#keys-note", "You have access")]
+)
+def test_a_list_waits_for_the_permissions_of_a_limited_user(browser, secured_node, fragment, note, words):
+    tab = log_in(browser, secured_node.http_address, "web")
+    tab.page.goto("about:blank")
+    held, requested = [], []
+    tab.page.route("**/v1/user", lambda route: held.append(route))
+    tab.page.on("request", lambda request: requested.append(request.url))
+    tab.page.goto(f"https://{secured_node.http_address}/{fragment}")
+    tab.wait_for("#state", "Healthy")
+    # The page has handled a later update, so any request that the first update has caused was sent.
+    secured_node.ask("PUT", "/v1/kv/later", b"", headers=ADMIN)
+    tab.wait_for("#keys-count", "5")
+    assert [] == [url for url in requested if "?" in url]
+    for route in held:
+        route.continue_()
+    tab.wait_for(note, words)
