@@ -164,3 +164,32 @@ def test_the_latest_changes_warn_when_they_are_no_longer_the_latest(node, tab):
     tab.page.click("#folder-history-refresh")
     tab.wait_for("#folder-history li:first-child", "off")
     assert tab.page.is_hidden("#folder-history .banner")
+
+
+def wait_for_page(tab, number):
+    tab.wait_for("#key-list tr:first-child", f"{100 * (number - 1):05}")
+    assert tab.text("#keys-note").startswith(f"Page {number} · ")
+
+
+@pytest.mark.parametrize("fragment", ["prefix=data/", "search=data"])
+def test_the_address_holds_the_page_and_there_is_a_way_back(tab, fragment):
+    tab.page.evaluate("fragment => { location.hash = fragment }", fragment)
+    for number in (2, 3):
+        tab.page.click("#next-page")
+        wait_for_page(tab, number)
+    assert tab.page.url.endswith(f"#{fragment}&page=3")
+    tab.page.reload()
+    wait_for_page(tab, 3)
+    tab.page.click("#previous-page")
+    wait_for_page(tab, 2)
+    tab.page.go_back()
+    wait_for_page(tab, 3)
+    tab.page.click("#first-page")
+    wait_for_page(tab, 1)
+    assert tab.page.is_disabled("#previous-page")
+
+
+def test_a_link_beyond_the_last_page_shows_the_last_page(tab):
+    tab.page.evaluate("location.hash = 'prefix=data/&page=999'")
+    wait_for_page(tab, 120)
+    assert tab.page.is_disabled("#next-page")
