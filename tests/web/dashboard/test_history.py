@@ -255,3 +255,20 @@ def test_a_very_large_revision_is_listed_in_parts(node, tab):
 def test_a_search_without_matches_points_to_the_deleted_keys(tab):
     search(tab, "gone")
     tab.wait_for("#keys-note", "Deleted keys are listed under “Latest changes”")
+
+
+@pytest.mark.parametrize("is_restored_first", [False, True])
+def test_the_advice_for_a_restored_value_names_the_button_that_a_conflict_shows(cluster, node, tab, is_restored_first):
+    put(node, "colour", b"red", b"green")
+    open_history(tab, "colour")
+    if is_restored_first:
+        tab.page.click(RESTORE)
+        tab.wait_for("#value-restored", "“Save” writes it")
+    put(node, "colour", b"blue")
+    tab.page.click("#value-save")
+    tab.wait_for("#value-history", "blue")
+    if not is_restored_first:
+        tab.page.locator(RESTORE).last.click()
+    assert "“Overwrite the current value” writes it" in tab.text("#value-restored")
+    save(tab, "button:text-is('Overwrite the current value')")
+    assert "red" == stored(cluster, "colour")
