@@ -294,3 +294,10 @@ def test_a_list_waits_for_the_permissions_of_a_limited_user(browser, secured_nod
     for route in held:
         route.continue_()
     tab.wait_for(note, words)
+
+
+def test_a_link_to_a_forbidden_key_names_that_key(browser, secured_node):
+    tab = log_in(browser, secured_node.http_address, "web")
+    tab.page.evaluate("location.hash = 'key=secret/pw'")
+    tab.wait_for("#value-problem", "permission denied")
+    assert tab.text("#value-problem").endswith("cannot read the key 'secret/pw'.")
