@@ -6,7 +6,7 @@
 import { currentPage, fragmentOf } from './address.js';
 import { byId, cell, countOf, make, say, showRows, timeOf } from './elements.js';
 import { JOB_SUFFIX } from './kinds.js';
-import { beginningOf, holderName, shownKey } from './names.js';
+import { beginningOf, hasStart, holderName, shownKey, visible } from './names.js';
 import { browse, readPreviews } from './requests.js';
 
 const PAGE_COUNT = 200;
@@ -99,6 +99,17 @@ export class Jobs {
   }
 }
 
+// Describe a running job as `hraft once --show` does. The description of its lock is the period.
+function describedRun(holder) {
+  if (!holder.host) return holderName(holder);
+  const { description: period, program, process_id: process, since_seconds: seconds } = holder;
+  const run = period ? `${period} (${program}, process ${process})` : `${program} (process ${process})`;
+  const words = `${holderName(holder)}: ${visible(run)}`;
+  if (!hasStart(holder)) return words;
+  const start = new Date(seconds * 1000).toISOString().slice(0, 19).replace('T', ' ');
+  return `${words}, since ${start} UTC`;
+}
+
 function jobRow() {
   const link = make('a');
   const periodCell = cell('Last completed period');
@@ -109,7 +120,7 @@ function jobRow() {
     else link.removeAttribute('href');
     say(link, shownKey({ key: job }));
     say(periodCell, period ?? (isPeriodKnown ? 'none' : 'unknown'));
-    if (holder) say(runningCell, holderName(holder));
+    if (holder) say(runningCell, describedRun(holder));
     else say(runningCell, hasAllHolders ? 'no' : 'unknown');
   };
   return { element: make('tr', {}, make('th', { scope: 'row', className: 'mono' }, link), periodCell, runningCell), update };

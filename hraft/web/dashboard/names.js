@@ -59,6 +59,9 @@ export function holderName({ host, user, description }) {
   return visible(description) || 'unknown client';
 }
 
+// Return whether a holder has stored when it acquired its lock. A time after the year 9999 is not a date.
+export const hasStart = ({ since_seconds: seconds }) => seconds > 0 && seconds < 253402300800;
+
 // /v1/browse returns only the first 100 bytes of each value, with the size of the whole value.
 const PREVIEW_BYTES = 100;
 export const isCut = ({ value = '', value_bytes: size }) => new TextEncoder().encode(value).length < size;

@@ -1,8 +1,11 @@
 """The dashboard's lists of locks, elections and running jobs."""
 
+import msgspec
 import pytest
 
-from tests.support.dashboard_steps import hold_lock
+from hraft.lock_keys import LockHolder
+from tests.support.browser import DashboardTab
+from tests.support.dashboard_steps import hold_lock, put
 
 pytestmark = pytest.mark.long
 
@@ -20,3 +23,21 @@ def test_a_selection_in_a_lock_stays_while_other_locks_come_and_go(node, tab, se
     node.ask("DELETE", f"/v1/kv/{other_key}")
     tab.page.wait_for_selector("#lock-list:not(:has-text('another'))")
     assert selected == tab.page.evaluate("getSelection().toString()")
+
+
+def join(node, prefix, holder):
+    """Add a client to the queue of a lock or an election, and return its key."""
+    lease = node.ask("POST", "/v1/leases", {"ttl": 600}).json()["id"]
+    key = f"{prefix}{lease:016x}"
+    put(node, f"{key}?lease={lease}", msgspec.json.encode(holder))
+    return key
+
+
+@pytest.mark.parametrize("since_seconds", [1803892360.9, 0, 1e300])
+def test_a_running_job_is_described_as_by_the_command(browser, node, since_seconds):
+    holder = LockHolder("web1", "ada", "migrate", 4711, since_seconds, "release-42")
+    join(node, "migration/once/lock-", holder)
+    phone = {"width": 390, "height": 768}
+    tab = DashboardTab(browser, node.http_address, fragment="#locks", viewport=phone, timezone_id="Asia/Tokyo")
+    assert str(holder) == tab.text("#job-list td[data-label='Running now']")
+    assert 390 == tab.page.evaluate("document.documentElement.scrollWidth")

@@ -101,7 +101,7 @@ def test_jobs_are_listed_with_their_period_and_their_holder(node, tab):
     tab.page.click("#to-locks")
     tab.wait_for("#jobs-note", "A failed run leaves no record")
     tab.wait_for("#lock-list", "running job")
-    holder = f"ada on {EVIL}"
+    holder = f"ada on {EVIL}: backup (process 7)"
     assert [[EVIL, "2027-01-02", "no"], ["backup", "release-4", holder], ["new", "none", holder]] == rows_of_jobs(tab)
     tab.page.click("#job-list a:text-is('backup')")
     tab.wait_for_value("#value-text", "release-4")
