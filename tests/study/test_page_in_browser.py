@@ -111,6 +111,14 @@ def test_keys_and_buttons_go_forward_and_back(opened):
         assert expected == [page.locator(f"#picture .message.{fate}").count() for fate in ("waiting", "lost", "delivered")]
 
 
+def test_each_step_of_the_first_lesson_has_its_own_caption(opened):
+    page = opened("election")
+    while page.is_enabled("#forward"):
+        caption = page.inner_text("#sentence")
+        page.click("#forward")
+        assert caption != page.inner_text("#sentence"), page.inner_text("#position")
+
+
 def test_crashes_partitions_and_answers_are_shown(opened):
     page = opened("-", typed="campaign n1\nsettle\npartition n3\npropose n1 x\nsettle\ncrash n2")
     page.keyboard.press("End")
