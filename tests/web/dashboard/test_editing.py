@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from hraft import limits
 from hraft.cli.store.flag_put import warning_for_change
 from hraft.contrib.flag_values import FlagValue
 from hraft.lock_keys import lock_of
@@ -412,3 +413,41 @@ def test_a_deleted_key_is_not_created_empty_without_a_question(cluster, node, ta
     tab.page.click("#value-save")
     answer(tab, "with an empty value", False)
     assert stored(cluster, "colour") is None
+
+
+def test_a_binary_value_is_shown_as_bytes_and_replaced_only_after_a_question(node, tab):
+    value = bytes(range(255, -1, -1)) * 20
+    put(node, "logo", value)
+    tab.wait_for("#key-list", "(5,120 bytes) ff fe fd")
+    edit(tab, node, "logo")
+    dump = tab.text("#value-bytes").splitlines()
+    assert dump[0].startswith("000000  ff fe fd")
+    assert "… and 1,024 more" == dump[-1]
+    assert tab.page.is_disabled("#value-save")
+    tab.page.fill("#value-text", "text")
+    tab.page.click("#value-save")
+    answer(tab, "replaces binary data with text", False)
+    assert value == node.ask("GET", "/v1/kv/logo?raw").body
+    tab.page.click("#value-save")
+    answer(tab, "replaces binary data with text", True)
+    tab.wait_for("#status", "Saved: logo")
+    assert b"text" == node.ask("GET", "/v1/kv/logo?raw").body
+
+
+def test_a_value_near_the_size_limit_is_edited_byte_for_byte(node, tab):
+    value = (b"x" * 1023 + b"\n") * (limits.REQUEST_BODY_BYTES // 1024 - 4)
+    edit(tab, node, "large", value)
+    tab.page.keyboard.type("a")
+    save(tab)
+    assert b"a" + value == node.ask("GET", "/v1/kv/large?raw").body
+
+
+def test_an_edit_beyond_the_size_limit_is_refused_and_stays_in_the_editor(node, tab):
+    value = (b"x" * 1023 + b"\n") * (limits.REQUEST_BODY_BYTES // 1024)
+    edit(tab, node, "large", value)
+    tab.page.keyboard.type("a")
+    tab.page.click("#value-save")
+    tab.wait_for("#value-problem", "Nothing was changed")
+    assert str(limits.REQUEST_BODY_BYTES) in tab.text("#value-problem")
+    assert tab.page.input_value("#value-text").startswith("ax")
+    assert value == node.ask("GET", "/v1/kv/large?raw").body

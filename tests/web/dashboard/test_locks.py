@@ -5,7 +5,7 @@ import pytest
 
 from hraft.lock_keys import LockHolder
 from tests.support.browser import DashboardTab
-from tests.support.dashboard_steps import hold_lock, put
+from tests.support.dashboard_steps import answer, hold_lock, put, stored
 
 pytestmark = pytest.mark.long
 
@@ -41,3 +41,16 @@ def test_a_running_job_is_described_as_by_the_command(browser, node, since_secon
     tab = DashboardTab(browser, node.http_address, fragment="#locks", viewport=phone, timezone_id="Asia/Tokyo")
     assert str(holder) == tab.text("#job-list td[data-label='Running now']")
     assert 390 == tab.page.evaluate("document.documentElement.scrollWidth")
+
+
+def test_an_election_lists_its_leader_and_passes_to_the_next_candidate(cluster, node, tab):
+    leader_key = join(node, "scheduler/leader-", LockHolder("web1", "ada", "beat", 1))
+    join(node, "scheduler/leader-", LockHolder("web2", "ada", "beat", 2))
+    tab.page.click("#to-locks")
+    assert "scheduler election" == tab.text("#lock-list th")
+    assert "ada on web1" in tab.text("#lock-list td[data-label='Held by']")
+    assert "ada on web2 (process 2)" == tab.text("#lock-list li")
+    tab.page.click("#lock-list button")
+    answer(tab, "Take away the leadership of “scheduler” from ada on web1", True)
+    tab.wait_for("#lock-list td[data-label='Held by']", "ada on web2")
+    assert stored(cluster, leader_key) is None
