@@ -21,7 +21,7 @@ SHELL_FUNCTIONS = [f'python() {{ "{sys.executable}" "$@"; }}', 'hraft() { python
     ("page", "heading"),
     [
         ("use/locks.md", "# "),
-        ("use/locks.md", "## Elections"),
+        ("use/elections.md", "# "),
         ("use/jobs.md", "# "),
         ("use/settings.md", "# "),
         FLAGS,

@@ -107,8 +107,8 @@ ONCE_DECORATOR = example("use/jobs.md", "def send_report")
 BILL = sample_programs.BILL
 RUN_DAILY = example("use/jobs.md", "def run_daily")
 RUN_UNLESS_BUSY = sample_programs.RUN_UNLESS_BUSY
-CAMPAIGN = example("use/locks.md", "print(leader.value)")
-LEAD = example("use/locks.md", "def lead")
+CAMPAIGN = example("use/elections.md", "print(leader.value)")
+LEAD = example("use/elections.md", "def lead")
 SCHEDULER = example("integrate/libraries.md", "AsyncIOScheduler")
 EXCLUSIVE = EXCLUSIVE_SERVICE
 TRIO = TRIO_LOCK
@@ -121,7 +121,7 @@ EXAMPLES = (
 )
 
 BLOCKING_LEAD = re.sub("async |await ", "", LEAD).replace("from asyncio", "from time")
-[SIGTERM_HANDLER] = re.findall(r"`(signal\.signal.*?)`", (DOCS / "use/locks.md").read_text("utf-8"))
+[SIGTERM_HANDLER] = re.findall(r"`(signal\.signal.*?)`", (DOCS / "use/elections.md").read_text("utf-8"))
 BUSY_SCHEDULER = replaced(SCHEDULER, 'minute="*/5"', 'second="*"')
 SCHEDULER_LIBRARIES = ("apscheduler", "fastapi", "uvicorn")
 TWISTED_IMPORTS = """

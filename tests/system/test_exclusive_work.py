@@ -154,7 +154,9 @@ def test_work_outside_its_lock_is_detected(cluster, recipe, trigger):
     assert ["overlapped", "lost-output"] == harm_of(cluster, recipe, trigger)
 
 
-@pytest.mark.parametrize("page", ["use/locks.md", "use/jobs.md", "integrate/libraries.md", "integrate/application-servers.md"])
+@pytest.mark.parametrize(
+    "page", ["use/locks.md", "use/elections.md", "use/jobs.md", "integrate/libraries.md", "integrate/application-servers.md"]
+)
 def test_each_example_with_exclusive_work_has_a_case(page):
     exclusive = [source for source in examples(page) if re.search(r"\.(lock|once|elect)\(", source)]
     assert [] == [source for source in exclusive if source not in EXAMPLES]

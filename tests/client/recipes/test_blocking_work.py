@@ -84,7 +84,7 @@ def test_a_waiting_call_leaves_the_shared_threads_of_asyncio_free(recipe):
 def test_a_leader_continues_if_its_step_does_not_get_its_lock(hraft_node, may_block):
     """A former leader's thread can hold the step's lock for longer than `run_locked` waits."""
     names = {}
-    exec(example("use/locks.md", "def lead"), names)
+    exec(example("use/elections.md", "def lead"), names)
     errors = [LockTimeout(NAME), EOFError("the second step ends the test")]
 
     async def step(election):

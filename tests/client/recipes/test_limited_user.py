@@ -119,7 +119,7 @@ def test_celery_beat_sends_tasks_with_the_prefix_of_its_page(deployed):
 
 
 def test_a_blocking_leader_resigns_on_sigterm(deployed):
-    [handler] = re.findall(r"`(signal\.signal.*?)`", (DOCS / "use/locks.md").read_text("utf-8"))
+    [handler] = re.findall(r"`(signal\.signal.*?)`", (DOCS / "use/elections.md").read_text("utf-8"))
     source = re.sub("async |await ", "", recipe("def lead")).replace("from asyncio", "from time")
     source += f"import hraft, signal, sys\n{handler}\n"
     source += "lead(hraft.BlockingClient(), 'worker', lambda election: signal.raise_signal(signal.SIGTERM))"
