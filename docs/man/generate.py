@@ -15,6 +15,7 @@ from typing import Any
 import click
 import lists
 import python_api
+import rare_cases
 
 from hraft import __version__
 from hraft.cli.main import CommandLine
@@ -42,6 +43,7 @@ def pages() -> dict[str, str]:
         ("../reference/commands.md", _commands_in_markdown()),
         ("../reference/api.md", python_api.of_clients()),
         ("../reference/api-embedding.md", python_api.of_embedding_and_testing()),
+        ("../reference/rare-cases.md", rare_cases.lines()),
     ):
         texts[name] = (FOLDER / name).read_text("utf-8").partition(MARK)[0] + MARK + _page(lines)
     return texts

@@ -12,7 +12,7 @@ The main modules are:
 
 The whole etcd API is in this package. Nothing else in hraft depends on it, except for the code that adds it to a node.
 
-The rest of this text describes the behaviour that the manual leaves out.
+The rest of this text is for users, and appears in docs/reference/rare-cases.md.
 
 Rarer differences from etcd:
 
