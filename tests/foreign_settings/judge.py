@@ -13,7 +13,7 @@ import msgspec
 import pydantic
 
 from hraft import InvalidSettings
-from hraft.cli.store.key_files.formats import read_keys
+from hraft.cli.importing.key_files.formats import read_keys
 from tests.foreign_settings.documents import Place, fields, is_model, leaves, members, with_value
 from tests.support.mirrored_store import PREFIX, WITH_MODEL, MirroredStore
 

@@ -317,7 +317,7 @@ USES = {
     "celery": "import hraft.contrib.celery",
     "limits": "import hraft.contrib.limits",
     "openfeature": "import hraft.contrib.openfeature",
-    "yaml": "from hraft.cli.store.key_files.formats import READERS; list(READERS['yaml']('a: b', print))",
+    "yaml": "from hraft.cli.importing.key_files.formats import READERS; list(READERS['yaml']('a: b', print))",
     "full": "from hraft import HraftService",
 }
 HELP = "import hraft, pydoc; assert 'BlockingClient' in pydoc.render_doc(hraft)"

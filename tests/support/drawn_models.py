@@ -27,7 +27,7 @@ from pydantic.alias_generators import to_camel, to_pascal
 from pydantic_settings import BaseSettings
 
 from hraft import InvalidSettings
-from hraft.cli.store.key_files.formats import read_keys
+from hraft.cli.importing.key_files.formats import read_keys
 from hraft.client.mirrors.settings import SettingsReader
 from tests.support.mirrored_store import PREFIX, WITH_MODEL, MirroredStore
 

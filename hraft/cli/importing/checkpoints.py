@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from hraft.checkpoints import is_as_far, is_checkpoint
-from hraft.cli.store.key_files.entries import Warn, quoted
+from hraft.cli.printing import Warn, quoted
 from hraft.client.client import Client
 
 _NAMED_COUNT: Final = 5

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from hraft.cli.printing import counted
+from hraft.cli.importing.key_files.entries import REPORTED_PROBLEMS_COUNT
+from hraft.cli.importing.key_files.flag_files import SHARED_FIELDS, read_flags
+from hraft.cli.printing import Warn, counted, quoted
 from hraft.cli.store.flag_put import warning_for_change
-from hraft.cli.store.key_files.entries import REPORTED_PROBLEMS_COUNT, Warn, quoted
-from hraft.cli.store.key_files.flag_files import SHARED_FIELDS, read_flags
 from hraft.client.results import KeyValue
 from hraft.extras import needing_extra
 

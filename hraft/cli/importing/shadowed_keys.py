@@ -9,9 +9,9 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
+from hraft.cli.importing.key_files.nested import NonString, Typed, listed
+from hraft.cli.printing import Warn, quoted
 from hraft.cli.store.bulk_write import batches
-from hraft.cli.store.key_files.entries import Warn, quoted
-from hraft.cli.store.key_files.nested import NonString, Typed, listed
 from hraft.client.client import Client
 from hraft.client.errors import Forbidden
 from hraft.client.results import TxnDone

@@ -9,10 +9,9 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 
-from hraft.cli.printing import print_error
+from hraft.cli.printing import print_error, quoted
 from hraft.cli.session import Session
 from hraft.cli.store.history.reading import Selection
-from hraft.cli.store.key_files.entries import quoted
 from hraft.client.client import Client
 from hraft.client.results import KeyValue, PutResult
 from hraft.contrib.flag_spellings import SWITCHES, number_of, weight_of

@@ -14,7 +14,7 @@ from pydantic import BaseModel, ConfigDict, field_validator, model_validator
 
 from hraft import limits
 from hraft.cli.importing.json_tables import replaced_keys_of, with_tables_at
-from hraft.cli.store.key_files.nested import String
+from hraft.cli.importing.key_files.nested import String
 from hraft.client.mirrors.settings import SettingsReader
 from tests.cli.cli_doubles import run
 from tests.cli.store.import_doubles import Node

@@ -8,7 +8,7 @@ from typing import Any
 import yaml
 
 from hraft.cli.importing.flag_check import FlagCheck
-from hraft.cli.store.key_files.formats import file_in_parts
+from hraft.cli.importing.key_files.formats import file_in_parts
 from hraft.contrib.flag_values import FlagValue
 from tests.release.fuzz.target import Target, expect, same
 

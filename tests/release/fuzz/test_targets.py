@@ -126,7 +126,7 @@ PLANTED: dict[str, tuple[str, Any]] = {
     "options": ("hraft.server.options.BadAddress", KeyError),
     "history": ("hraft.kv.change_search.bisect_right", bisect_left),
     "journal-snapshot": ("hraft.kv.journals.PrefixJournals.add", lambda *arguments: None),
-    "flag-file": ("hraft.cli.store.key_files.flag_files.quoted", _raising),
+    "flag-file": ("hraft.cli.importing.key_files.flag_files.quoted", _raising),
     "flag-value": ("hraft.contrib.flag_values.ParseError", KeyError),
     "forwarded-reads": ("hraft.raft.leader.confirm_by_request", lambda state, *request: state.commit_index),
     "identities": ("hraft.raft.avoidance._ready_preferred", lambda state, leadership: list(leadership.progress)),

@@ -12,7 +12,7 @@ from traceback import extract_tb, walk_tb
 from types import ModuleType
 from typing import Any
 
-from hraft.cli.store.key_files.entries import Warn
+from hraft.cli.printing import Warn
 from hraft.client.errors import InvalidSettings
 
 

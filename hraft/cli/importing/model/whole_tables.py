@@ -12,10 +12,10 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
 from hraft.cli.importing.json_tables import with_tables_at
+from hraft.cli.importing.key_files.nested import NonString, String, Typed, listed
 from hraft.cli.importing.model.changed_order import changed_order
 from hraft.cli.importing.other_folders import text_of
-from hraft.cli.store.key_files.entries import Warn
-from hraft.cli.store.key_files.nested import NonString, String, Typed, listed
+from hraft.cli.printing import Warn
 from hraft.client.mirrors.settings.documents import Document, looks_typed
 from hraft.client.mirrors.settings.models import is_class
 from hraft.client.mirrors.settings.paths import folders_of

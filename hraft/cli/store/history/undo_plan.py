@@ -8,8 +8,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from hraft import limits
 from hraft.checkpoints import is_checkpoint
+from hraft.cli.printing import quoted
 from hraft.cli.store.history.reading import PastChange, PastChanges, Selection
-from hraft.cli.store.key_files.entries import quoted
 from hraft.client.results import KeyValue
 from hraft.errors import HraftError
 from hraft.kv.counters import number_in

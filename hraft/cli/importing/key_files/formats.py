@@ -11,11 +11,20 @@ from importlib.util import find_spec
 from pathlib import PurePath
 from typing import Any, Final
 
-from hraft.cli.store.key_files.csv_files import read_csv, write_csv
-from hraft.cli.store.key_files.entries import Entry, Warn, quoted
-from hraft.cli.store.key_files.env import read_env, write_env
-from hraft.cli.store.key_files.nested import NonString, json_document, json_in_parts, listed, read_json, read_toml, toml_document
-from hraft.cli.store.key_files.other_stores import etcd_in_parts, is_of_etcd
+from hraft.cli.importing.key_files.csv_files import read_csv, write_csv
+from hraft.cli.importing.key_files.entries import Entry
+from hraft.cli.importing.key_files.env import read_env, write_env
+from hraft.cli.importing.key_files.nested import (
+    NonString,
+    json_document,
+    json_in_parts,
+    listed,
+    read_json,
+    read_toml,
+    toml_document,
+)
+from hraft.cli.importing.key_files.other_stores import etcd_in_parts, is_of_etcd
+from hraft.cli.printing import Warn, quoted
 from hraft.extras import explain_missing
 from hraft.kv.json_input import in_utf8
 
@@ -27,7 +36,7 @@ def _require_yaml() -> None:
 
 def _read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
     _require_yaml()
-    from hraft.cli.store.key_files.yaml_documents import read_yaml
+    from hraft.cli.importing.key_files.yaml_documents import read_yaml
 
     return read_yaml(text, warn)
 
@@ -106,7 +115,7 @@ def read_document(data: bytes, name: str, kind: str | None, warn: Warn) -> dict[
     try:
         if kind == "yaml":
             _require_yaml()
-            from hraft.cli.store.key_files.yaml_documents import yaml_document
+            from hraft.cli.importing.key_files.yaml_documents import yaml_document
 
             return yaml_document(text, warn, marks_words=True)
         document = toml_document(text) if kind == "toml" else json_document(text)

@@ -13,7 +13,7 @@ from dotenv import dotenv_values
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hraft.cli.store.key_files.formats import file_in_parts, read_keys
+from hraft.cli.importing.key_files.formats import file_in_parts, read_keys
 from tests.releases import FOLDER, RELEASES
 from tests.support.requirements import needs_posix, require
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TypeAlias
+
+from hraft.cli.printing import quoted
 
 #: A key, its value, and its location in the file, such as "line 3". The location is "" if the key itself shows where it is.
 Entry: TypeAlias = tuple[bytes, bytes, str]
-#: A callback for warnings, such as about data that is left out, or that other programs would read differently.
-Warn: TypeAlias = Callable[[str], None]
 REPORTED_PROBLEMS_COUNT = 20
 
 
@@ -32,11 +31,6 @@ class BooleanWord(str):
 
 class Incomplete(str):
     """A warning that the import may lack keys of the file's source. With `--prune`, such a warning is an error."""
-
-
-def quoted(key: str | bytes) -> str:
-    """Return the first 80 characters of a key in quotes, for use in a message."""
-    return repr((key if isinstance(key, str) else key.decode("utf-8", "replace"))[:80])
 
 
 def text_of(key: str, value: bytes) -> str:

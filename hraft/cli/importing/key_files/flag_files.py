@@ -18,9 +18,10 @@ from typing import Any, Final
 from msgspec import Raw
 
 from hraft import limits
-from hraft.cli.store.key_files.entries import REPORTED_PROBLEMS_COUNT, BooleanWord, Incomplete, Warn, quoted
-from hraft.cli.store.key_files.formats import read_document, read_keys
-from hraft.cli.store.key_files.nested import Typed, all_parts, json_of
+from hraft.cli.importing.key_files.entries import REPORTED_PROBLEMS_COUNT, BooleanWord, Incomplete
+from hraft.cli.importing.key_files.formats import read_document, read_keys
+from hraft.cli.importing.key_files.nested import Typed, all_parts, json_of
+from hraft.cli.printing import Warn, quoted
 
 #: The most bytes that the references of all flags together may add to a file. The copies of its metadata have the same limit.
 _REFERENCED_BYTES: Final = 16_000_000

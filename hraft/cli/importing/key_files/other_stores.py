@@ -14,8 +14,8 @@ from typing import Any
 
 import msgspec
 
-from hraft.cli.printing import counted
-from hraft.cli.store.key_files.entries import ConsulValue, Entry, EtcdValue, Incomplete, Omitted, Warn, quoted
+from hraft.cli.importing.key_files.entries import ConsulValue, Entry, EtcdValue, Incomplete, Omitted
+from hraft.cli.printing import Warn, counted, quoted
 
 
 class _ConsulPair(msgspec.Struct, frozen=True):

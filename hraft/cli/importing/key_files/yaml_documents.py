@@ -20,8 +20,9 @@ from typing import Any, Final, NoReturn
 import msgspec
 import yaml
 
-from hraft.cli.store.key_files.entries import REPORTED_PROBLEMS_COUNT, BooleanWord, Entry, Warn, quoted
-from hraft.cli.store.key_files.nested import Timestamp, Typed, flattened
+from hraft.cli.importing.key_files.entries import REPORTED_PROBLEMS_COUNT, BooleanWord, Entry
+from hraft.cli.importing.key_files.nested import Timestamp, Typed, flattened
+from hraft.cli.printing import Warn, quoted
 
 #: The most nodes and characters that the expansion of all YAML aliases together may add to a document.
 ALIASED_NODES_COUNT: Final = 100_000

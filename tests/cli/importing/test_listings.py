@@ -2,8 +2,8 @@
 
 import pytest
 
-from hraft.cli.store.key_files.entries import Incomplete
-from hraft.cli.store.key_files.formats import read_keys
+from hraft.cli.importing.key_files.entries import Incomplete
+from hraft.cli.importing.key_files.formats import read_keys
 
 RECORD = b'{"key":"a","value":"1","create_revision":2,"mod_revision":2,"version":1,"lease":null}\n'
 

@@ -12,7 +12,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from hraft import limits
-from hraft.cli.store.key_files.entries import Entry, Warn, quoted, text_of
+from hraft.cli.importing.key_files.entries import Entry, text_of
+from hraft.cli.printing import Warn, quoted
 
 _NAME: Final = "[A-Za-z_][A-Za-z0-9_]*"
 

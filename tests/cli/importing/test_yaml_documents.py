@@ -9,7 +9,7 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hraft.cli.store.key_files.formats import read_keys
+from hraft.cli.importing.key_files.formats import read_keys
 
 
 def read(text, name="a.yaml", warn=pytest.fail, encoding="utf-8"):

@@ -10,7 +10,8 @@ from itertools import product
 from typing import Any, Final
 
 from hraft import limits
-from hraft.cli.store.key_files.entries import Entry, Warn, quoted, text_of
+from hraft.cli.importing.key_files.entries import Entry, text_of
+from hraft.cli.printing import Warn, quoted
 
 #: Matches text that spreadsheets would run as a formula unless it is escaped with a leading apostrophe. Text that already has
 #: such apostrophes matches too, so that the escaping can be reversed.

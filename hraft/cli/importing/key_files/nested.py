@@ -17,8 +17,9 @@ from typing import Any, Final
 
 import msgspec
 
-from hraft.cli.store.key_files.entries import Entry, Incomplete, Warn, quoted
-from hraft.cli.store.key_files.other_stores import advice_for_listing, is_of_etcd, read_consul, read_etcd
+from hraft.cli.importing.key_files.entries import Entry, Incomplete
+from hraft.cli.importing.key_files.other_stores import advice_for_listing, is_of_etcd, read_consul, read_etcd
+from hraft.cli.printing import Warn, quoted
 from hraft.kv.json_input import object_of
 from hraft.operating_system.shell import RECODES_OUTPUT
 
