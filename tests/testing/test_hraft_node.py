@@ -15,8 +15,8 @@ from urllib.request import urlopen
 import pytest
 
 from hraft import HraftError
-from hraft.server import node_process
-from hraft.server.node_process import HostedNode, NodeHost
+from hraft.server.local import node_process
+from hraft.server.local.node_process import HostedNode, NodeHost
 from hraft.testing import NodeProcess
 
 pytestmark = pytest.mark.integration
@@ -100,7 +100,7 @@ def test_the_application_uses_the_node_of_the_test(request, monkeypatch):
 @pytest.mark.parametrize("is_installed", [True, False])
 def test_only_a_checkout_is_searched_before_the_standard_library(is_installed, monkeypatch):
     """Old backports in site-packages, such as enum34, would replace its modules."""
-    root = str(Path(node_process.__file__).resolve().parents[2])
+    root = str(Path(node_process.__file__).resolve().parents[3])
     monkeypatch.delenv("PYTHONPATH", raising=False)
     monkeypatch.setattr(site, "getsitepackages", lambda: [root] if is_installed else [])
     monkeypatch.setattr(subprocess, "Popen", lambda command, env, **options: env.get("PYTHONPATH"))

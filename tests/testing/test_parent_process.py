@@ -84,7 +84,7 @@ def test_the_nodes_of_hraft_dev_end_when_it_is_killed(cluster):
 def test_a_node_ends_if_its_parent_has_ended_before_it_runs(tmp_path):
     """Its parent is then another process from the beginning."""
     node = ["twisted", "hraft", "--haddr", "localhost:0", "--raddr", "localhost:0", str(tmp_path / "node")]
-    command = [sys.executable, "-m", "hraft.server.child", str(os.getppid()), *node]
+    command = [sys.executable, "-m", "hraft.server.local.child", str(os.getppid()), *node]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
     assert "the parent process has ended" in ended.stderr
 

@@ -21,7 +21,7 @@ from hraft.cli.session import terminating_signals
 from hraft.errors import HraftError, printable
 from hraft.operating_system import shell
 from hraft.operating_system.processes import allow_reading_in_background
-from hraft.server.node_process import NodeProcess
+from hraft.server.local.node_process import NodeProcess
 from hraft.storage.directory import has_data
 
 NODES_COUNT = 3

@@ -118,10 +118,12 @@ def _python(module: list[str], log: IO[bytes], stdin: int) -> subprocess.Popen[b
     # Add the directory that contains hraft to the child's PYTHONPATH, because hraft may be a checkout that is not installed. Skip
     # this if the directory is site-packages: Python searches PYTHONPATH before the standard library, so old backports in
     # site-packages, such as `dataclasses`, would shadow the standard modules.
-    root = Path(__file__).resolve().parent.parent.parent
+    root = Path(__file__).resolve().parents[3]
     if root not in [Path(each).resolve() for each in (*site.getsitepackages(), site.getusersitepackages())]:
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(root)]))
-    return start_python(["-m", "hraft.server.child", str(os.getpid()), *module], environment, stdin=stdin, stdout=log, stderr=log)
+    return start_python(
+        ["-m", "hraft.server.local.child", str(os.getpid()), *module], environment, stdin=stdin, stdout=log, stderr=log
+    )
 
 
 class NodeHost:
@@ -135,7 +137,7 @@ class NodeHost:
         line = json.dumps([log.name, *options])
         if not self._send(line):
             self.close()
-            self._process = _python(["hraft.server.node_host"], log, subprocess.PIPE)
+            self._process = _python(["hraft.server.local.node_host"], log, subprocess.PIPE)
             self._send(line)
         assert self._process is not None
         return self._process
