@@ -16,12 +16,12 @@ from hraft.cooperative_scheduler import CooperativeScheduler
 from hraft.etcd.errors import EXHAUSTED, INTERNAL, INVALID, STATUS, UNAVAILABLE, UNIMPLEMENTED, EtcdError, error_of
 from hraft.etcd.protobuf import decode
 from hraft.etcd.service import EtcdService
+from hraft.execution.watch_hub import Hub
 from hraft.http.http2 import Headers, Http2Stream
 from hraft.http.memory import UNCOUNTED_BYTES
 from hraft.http.messages import Request, Response
 from hraft.http.problems import Problem
 from hraft.web.api import Api
-from hraft.web.store.watch_hub import Hub
 
 _log = Logger()
 

@@ -13,11 +13,11 @@ from hraft.etcd.grpc_stream import STOPPED, Server
 from hraft.etcd.messages import WatchCreateRequest, WatchRequest, WatchResponse
 from hraft.etcd.protobuf import decode, encode, framed
 from hraft.etcd.watch import GrpcWatch, watch_of
+from hraft.execution.watch_hub import Watcher
 from hraft.http.http2 import Http2Stream
 from hraft.http.problems import Problem
 from hraft.kv.store import KeyValueStore
 from hraft.steps import Steps, no_steps
-from hraft.web.store.watch_hub import Watcher
 
 #: The maximum combined size of a watch's key and range end. The limit exists because a watch keeps both in memory. It is far
 #: above the size of any valid key.

@@ -15,12 +15,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from hraft.cooperative_scheduler import CooperativeScheduler
+from hraft.execution.watch_hub import SubscriptionIndex
 from hraft.kv.history import Event
 from hraft.kv.store import KeyValueStore
 from hraft.node import NodeService
 from hraft.steps import Steps
 from hraft.time_budget import LOCKS_TURN_SECONDS
-from hraft.web.store.watch_hub import SubscriptionIndex
 
 #: The maximum number of events that are queued for a busy subscriber. On overflow, they are replaced by a single None.
 KEPT_EVENTS_COUNT = 64

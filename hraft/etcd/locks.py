@@ -30,15 +30,15 @@ from hraft.etcd.ranges import key_value
 from hraft.etcd.service import EtcdCall, EtcdService
 from hraft.etcd.watch import NO_LEADER
 from hraft.etcd.writes import applied_write
+from hraft.execution.permissions import READER, WRITER, Keys, LeaseAccess, check_keys, check_role, forbidden
+from hraft.execution.plans import Call, Plan
+from hraft.execution.watch_hub import WATCH_CHECK_SECONDS, Hub, Stream
 from hraft.http.messages import Request
 from hraft.kv.commands import Compare, DeleteRange, GrantLease, Put, Transaction
 from hraft.kv.records import Record
 from hraft.kv.results import LeaseGranted, Result, Transacted
 from hraft.node import NodeService
 from hraft.steps import Steps
-from hraft.web.permissions import READER, WRITER, Keys, LeaseAccess, check_keys, check_role, forbidden
-from hraft.web.plans import Call, Plan
-from hraft.web.store.watch_hub import WATCH_CHECK_SECONDS, Hub, Stream
 
 _log = Logger()
 

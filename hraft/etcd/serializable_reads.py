@@ -6,10 +6,10 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from hraft.errors import HraftError
+from hraft.execution.permissions import Touch
+from hraft.execution.plans import LOCAL, Answer, Call, Read
 from hraft.kv.store import KeyValueStore
 from hraft.node import NodeService
-from hraft.web.permissions import Touch
-from hraft.web.plans import LOCAL, Answer, Call, Read
 
 
 def serializable_read[T](touches: tuple[Touch, ...], answer: Callable[[KeyValueStore], Answer[T]], revision: int) -> Read[T]:

@@ -32,6 +32,8 @@ from hraft.etcd.ranges import Found, bounds, build_range_response, deleted_of, f
 from hraft.etcd.read_transactions import ReadTransaction, simple_operations
 from hraft.etcd.serializable_reads import serializable_read
 from hraft.etcd.writes import applied_write
+from hraft.execution.permissions import touches_of
+from hraft.execution.plans import Plan, Read, Then
 from hraft.kv import commands
 from hraft.kv.commands import (
     DeleteRange,
@@ -51,8 +53,6 @@ from hraft.kv.results import (
 from hraft.kv.store import KeyValueStore
 from hraft.steps import Steps
 from hraft.web.bodies import STEP_RECORDS_COUNT
-from hraft.web.permissions import touches_of
-from hraft.web.plans import Plan, Read, Then
 
 #: The results of a transaction's reads at past revisions, by the id() of each RangeRequest.
 _Past: TypeAlias = Mapping[int, Found]

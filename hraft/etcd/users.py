@@ -35,6 +35,8 @@ from hraft.etcd.messages import (
 )
 from hraft.etcd.service import EtcdCall, EtcdService
 from hraft.etcd.writes import applied_write
+from hraft.execution.permissions import ADMIN
+from hraft.execution.plans import Call, Plan, Read
 from hraft.http.messages import Request
 from hraft.kv.commands import RemoveUser, SetUser
 from hraft.kv.ranges import prefix_end
@@ -42,8 +44,6 @@ from hraft.kv.store import KeyValueStore
 from hraft.kv.users import ROLES, Role, Rule, User, check_user
 from hraft.node import NodeService
 from hraft.web.admin.users import PASSWORD_CHARACTERS_COUNT
-from hraft.web.permissions import ADMIN
-from hraft.web.plans import Call, Plan, Read
 
 
 def _enabled(service: EtcdService) -> Logins:

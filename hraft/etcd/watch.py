@@ -24,13 +24,13 @@ from hraft.etcd.messages import (
 )
 from hraft.etcd.protobuf import encode, field, framed
 from hraft.etcd.ranges import bounds, key_value
+from hraft.execution.watch_filter import WatchFilter
+from hraft.execution.watch_hub import leaderless
 from hraft.http.messages import chunk
 from hraft.http.problems import Problem
 from hraft.kv import history
 from hraft.kv.store import KeyValueStore
 from hraft.limits import QUIET_REVISIONS_COUNT
-from hraft.web.store.watch_hub import leaderless
-from hraft.web.store.watch_messages import WatchFilter
 
 _encode: Final = msgspec.json.Encoder().encode
 #: If a gRPC client sets `fragment` in its watch request, a message with more bytes of events than this is split between events,
@@ -43,7 +43,7 @@ NO_LEADER: Final = "etcdserver: no leader"
 
 @dataclass(frozen=True, slots=True)
 class EtcdWatch(WatchFilter):
-    """A watch filter for `hraft.web.store.watch_hub` that encodes its messages in etcd's JSON format.
+    """A watch filter for `hraft.execution.watch_hub` that encodes its messages in etcd's JSON format.
 
     `header` is a function that returns the response header for a store revision, or for the current revision if given None.
     `is_chunked` is true if each message must be framed as an HTTP chunk. `needs_leader` is true if the client has sent the

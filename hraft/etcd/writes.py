@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from hraft.execution.plans import Answer, Write
 from hraft.kv.commands import Command
 from hraft.kv.results import Result
-from hraft.web.plans import Answer, Write
 
 
 def applied_write[T](command: Command, answer: Callable[[Result], Answer[T]]) -> Write[T]:

@@ -20,13 +20,13 @@ from hraft.errors import NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed
 from hraft.etcd.gateway import EtcdApi
 from hraft.etcd.messages import RangeRequest, RangeResponse, SortOrder, SortTarget, to_json
 from hraft.etcd.service import EtcdService
+from hraft.execution.plans import Executor
 from hraft.http.messages import Request
 from hraft.http.turns import Scheduler
 from hraft.kv.commands import Put, Set, Transaction
 from hraft.kv.store import KeyValueStore
 from hraft.node.health import DISK_FULL, STATE_DIFFERS, Alarm
 from hraft.steps import run_to_completion
-from hraft.web.plans import Executor
 from tests.support.web_doubles import (
     AutoAdvancingClock,
     FakeApplied,

@@ -18,9 +18,9 @@ from hraft.etcd.grpc_keep_alive import RENEWALS_COUNT
 from hraft.etcd.grpc_watch import _Watch
 from hraft.etcd.protobuf import encode, framed
 from hraft.etcd.watch import QUIET_REVISIONS_COUNT
+from hraft.execution import watch_hub
+from hraft.execution.watch_hub import WATCH_BLOCK_REVISIONS_COUNT
 from hraft.kv.commands import Compact, RaiseRevision, Set, encode_command
-from hraft.web.store import watch_hub
-from hraft.web.store.watch_hub import WATCH_BLOCK_REVISIONS_COUNT
 from tests.support.grpc_cases import GrpcTestCase
 from tests.support.users_doubles import EVERYBODY, USERS, at_once
 from tests.support.web_doubles import FakeLeaseClock, FakeLeaseTimes

@@ -10,9 +10,9 @@ from twisted.internet.defer import Deferred
 
 from hraft import limits
 from hraft.etcd import messages as m
+from hraft.execution.permissions import BEFORE_LOGIN, OPEN
 from hraft.http.admission import GUESTS_COUNT
 from hraft.kv.commands import GrantLease
-from hraft.web.permissions import BEFORE_LOGIN, OPEN
 from tests.support import web_doubles
 from tests.support.full_nodes import FullNode, GrpcClient
 from tests.support.users_doubles import EVERYBODY

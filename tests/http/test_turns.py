@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 
 from hraft import limits
 from hraft.errors import ProposalDropped
+from hraft.execution.watch_hub import WATCH_ROUND_EVENTS_COUNT
 from hraft.http.messages import DONE, Request, Response
 from hraft.http.turns import (
     BATCH_COUNT,
@@ -29,7 +30,6 @@ from hraft.kv.commands import Set, SetMany
 from hraft.net.tls_connection import TLS_QUEUE_SECONDS, Secured
 from hraft.steps import Steps
 from hraft.time_budget import CATCH_UP_TURN_SECONDS, REQUESTS_TURN_SECONDS, SLICE_SECONDS, TLS_TURN_SECONDS, WATCH_TURN_SECONDS
-from hraft.web.store.watch_hub import WATCH_ROUND_EVENTS_COUNT
 from tests.support import certificates
 from tests.support.watch_doubles import SteppingClock
 from tests.support.web_doubles import AutoAdvancingClock, Client, SiteHarness, TlsClient, get, post

@@ -15,7 +15,7 @@ PARAMETER_CODE = re.compile(r'"(bad_\w+)"')
 
 def codes_of_the_source() -> set[str]:
     codes = {kind.code for kind in errors.REQUEST_ERRORS}
-    for package in ("auth", "etcd", "http", "server", "web"):
+    for package in ("auth", "etcd", "execution", "http", "server", "web"):
         for path in (ROOT / "hraft" / package).rglob("*.py"):
             text = path.read_text("utf-8")
             codes.update(CODE.findall(text), PARAMETER_CODE.findall(text))

@@ -3,10 +3,10 @@
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
+from hraft.execution.permissions import ADMIN, READER, WRITER
 from hraft.http.messages import Response
 from hraft.metrics import DiskCounters
 from hraft.server.slow_writes import SlowWriteLog
-from hraft.web.permissions import ADMIN, READER, WRITER
 from hraft.web.routing import Endpoint, HttpCounters
 
 

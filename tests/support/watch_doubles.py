@@ -9,14 +9,14 @@ from typing import Any
 
 from twisted.internet.task import Clock
 
+from hraft.execution.watch_hub import Hub, Watcher
 from hraft.kv.commands import Command, Delete, Set, SetMany, encode_command
 from hraft.kv.history import Change
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
-from hraft.web.store.watch_hub import Hub, Watcher
-from hraft.web.store.watch_messages import StreamFormat, WatchFilter
+from hraft.web.store.watch_messages import JsonWatch, StreamFormat
 
-ALL = WatchFilter(b"", b"")
+ALL = JsonWatch(b"", b"")
 
 
 def store(*commands: Command, remembers_count: int = 100_000) -> KeyValueStore:
@@ -153,7 +153,7 @@ class WatchHarness:
         self.leaderless_seconds = 0.0
         self.hub = Hub(self.clock, lambda: self.store, watchers_count, lambda: self.leaderless_seconds)
 
-    def watch(self, view: WatchFilter = ALL, since: int | None = None, room_bytes: int | None = None) -> FakeStream:
+    def watch(self, view: JsonWatch = ALL, since: int | None = None, room_bytes: int | None = None) -> FakeStream:
         self.hub.check(since)
         stream = FakeStream(self.hub, room_bytes)
         stream.watcher = self.hub.add(view, since, stream)

@@ -11,13 +11,13 @@ from typing import Final
 
 from klein import Klein
 
+from hraft.execution.permissions import OPEN
+from hraft.execution.plans import Call, Plan
 from hraft.http.messages import TEXT, Request, Response, headers_of
 from hraft.http.problems import Problem
 from hraft.node import NodeService
 from hraft.node.health import Check
 from hraft.web.parameters import Flag, QueryParameters, Words
-from hraft.web.permissions import OPEN
-from hraft.web.plans import Call, Plan
 from hraft.web.routing import Endpoint
 
 _VERBOSE: Final = Flag("verbose", "list all checks, even if they succeed")

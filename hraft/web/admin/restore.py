@@ -13,6 +13,8 @@ from klein import Klein
 from twisted.logger import Logger
 
 from hraft.errors import RestoreRefused
+from hraft.execution.permissions import ADMIN
+from hraft.execution.plans import Call, Plan, Write
 from hraft.http.messages import Request, Response
 from hraft.kv.commands import FinishRestore, RestoreStep
 from hraft.kv.store import KeyValueStore
@@ -20,8 +22,6 @@ from hraft.node import NodeService
 from hraft.node_status import MemberRoom, RestoreConditions, RestoreProgress
 from hraft.web.bodies import decoded, json_response
 from hraft.web.parameters import NO_PARAMETERS, Bytes, QueryParameters
-from hraft.web.permissions import ADMIN
-from hraft.web.plans import Call, Plan, Write
 from hraft.web.routing import Endpoint
 
 INTO: Final = Bytes("into", "the id of this cluster")

@@ -23,13 +23,13 @@ from typing import Final
 import msgspec
 from klein import Klein
 
+from hraft.execution.permissions import ADMIN
+from hraft.execution.plans import Plan, Write
 from hraft.http.messages import REVISION, Request, Response
 from hraft.kv.commands import HIGHEST_RAISED_REVISION, RaiseRevision
 from hraft.kv.results import Result, Written
 from hraft.web.bodies import json_response
 from hraft.web.parameters import Number, QueryParameters, bad
-from hraft.web.permissions import ADMIN
-from hraft.web.plans import Plan, Write
 from hraft.web.routing import Endpoint
 
 AT_LEAST: Final = Number("at_least", "the minimum revision after the request", lowest=1, highest=HIGHEST_RAISED_REVISION)

@@ -14,6 +14,8 @@ from zope.interface import implementer
 
 from hraft import limits
 from hraft.errors import ReadFailed
+from hraft.execution.permissions import ADMIN
+from hraft.execution.plans import Call, Plan
 from hraft.feature_level import RESTORE_LEVEL
 from hraft.http.messages import Request, Response, headers_of
 from hraft.http.problems import Problem, stopping
@@ -23,8 +25,6 @@ from hraft.node import NodeService
 from hraft.node.environment import RunInThread
 from hraft.node.state_machine import Backup
 from hraft.web.parameters import NO_PARAMETERS
-from hraft.web.permissions import ADMIN
-from hraft.web.plans import Call, Plan
 from hraft.web.routing import Endpoint
 
 _log = Logger()

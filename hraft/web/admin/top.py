@@ -13,12 +13,12 @@ from klein import Klein
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from hraft.execution.permissions import ADMIN, Keys
+from hraft.execution.plans import Call, uses
 from hraft.http.messages import Request, Response
 from hraft.web.access_log import Answered, Observer
 from hraft.web.bodies import json_response
 from hraft.web.parameters import Number, QueryParameters
-from hraft.web.permissions import ADMIN, Keys
-from hraft.web.plans import Call, uses
 from hraft.web.routing import Endpoint
 
 #: The maximum length of each list in a response: clients, routes, prefixes and slow requests.

@@ -18,9 +18,9 @@ import msgspec
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from hraft import limits
+from hraft.execution.watch_hub import Stream
 from hraft.http.problems import RETRY_AFTER_SECONDS, Problem, stopping
 from hraft.node.events import EventHistory
-from hraft.web.store.watch_hub import Stream
 
 #: How often an open dashboard page receives the state of the cluster.
 EVENTS_INTERVAL_SECONDS = 1.0

@@ -10,6 +10,7 @@ from klein import Klein
 from twisted.internet.interfaces import IReactorTime
 
 from hraft import limits
+from hraft.execution.permissions import READER
 from hraft.http.messages import Request, Response
 from hraft.http.problems import Problem
 from hraft.http.streams import EventStream, StreamedResponse, event_stream_headers
@@ -19,7 +20,6 @@ from hraft.web.dashboard.feed import Feed, Page
 from hraft.web.dashboard.files import FILES, dashboard_file
 from hraft.web.dashboard.sampler import MetricsSampler
 from hraft.web.parameters import NO_PARAMETERS
-from hraft.web.permissions import READER
 from hraft.web.routing import Endpoint
 
 _EVENTS: Final = b"text/event-stream"

@@ -22,6 +22,8 @@ from klein import Klein
 from msgspec import UNSET
 
 from hraft import limits
+from hraft.execution.permissions import READER, Keys
+from hraft.execution.plans import Plan, Read
 from hraft.http.messages import Request, Response
 from hraft.kv.commands import prefix_end
 from hraft.kv.encoding import Base64, Text, split
@@ -29,9 +31,8 @@ from hraft.kv.store import KeyValueStore
 from hraft.lock_keys import Kind, LockHolder, holders_count, lock_of, read_holder
 from hraft.steps import Steps, restarted_if_large
 from hraft.web.bodies import KeyDocument, encoded_items, json_response
+from hraft.web.common_parameters import FRESHNESS, freshness
 from hraft.web.parameters import PREFIX, Number, QueryParameters
-from hraft.web.permissions import READER, Keys
-from hraft.web.plans import FRESHNESS, Plan, Read, freshness
 from hraft.web.routing import Endpoint
 
 LIMIT: Final = Number("limit", "maximum number of holders", lowest=1, highest=limits.PAGE_KEYS_DEFAULT_COUNT)

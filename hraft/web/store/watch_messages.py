@@ -11,8 +11,8 @@ from typing import Final
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from hraft.execution.watch_filter import WatchFilter
 from hraft.http.problems import Problem
-from hraft.kv.commands import is_within
 from hraft.kv.encoding import split
 from hraft.kv.history import Event
 from hraft.web.bodies import KeyDocument, RecordDocument, fill, record_document
@@ -28,22 +28,11 @@ class StreamFormat(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class WatchFilter:
-    """Selects the changes that a watcher receives, and encodes the messages for the watcher.
+class JsonWatch(WatchFilter):
+    """A watch of /v1/watch. If `is_ascii` is true, its JSON has escape sequences for all characters that are not ASCII."""
 
-    The filter matches the keys in `[start, end)`, or only the key `start` if `end` is None. An empty `end` means that the range
-    has no upper bound. If `wants_previous` is true, each event includes the key's previous record. If `is_ascii` is true, the
-    JSON has escape sequences for all characters that are not ASCII.
-    """
-
-    start: bytes
-    end: bytes | None
-    wants_previous: bool = False
     form: StreamFormat = StreamFormat.EVENTS
     is_ascii: bool = False
-
-    def sees(self, key: bytes) -> bool:
-        return is_within(key, self.start, self.end)
 
     @property
     def content_type(self) -> bytes:
@@ -53,30 +42,11 @@ class WatchFilter:
         return self.form.value
 
     @property
-    def ends_without_leader(self) -> bool:
-        """Whether the watch ends when this node loses contact with the leader, so that the client resumes it on another node."""
-        return True
-
-    @property
-    def ends_if_unread(self) -> bool:
-        """Whether the watch ends when its client stops reading for too long.
-
-        If false, the watch stays open, and catches up later if the history still contains the missed changes.
-        """
-        return True
-
-    @property
-    def shares_outlet(self) -> bool:
-        """Whether the watch shares its connection with other watches. See `outlet` in `Hub.add`."""
-        return False
-
-    @property
     def event_cache_key(self) -> Hashable:
-        """A cache key for encoded events: filters with the same `event_cache_key` encode each event to the same bytes."""
         return self.wants_previous, self.is_ascii
 
     def event(self, event: Event) -> bytes:
-        """Encode one event, for use in `change`. An empty result means that this watch omits the event."""
+        """Encode an event as a JSON object."""
         record, previous = event.record, event.previous
         document: _Put | _Delete
         if record is None:
@@ -92,20 +62,16 @@ class WatchFilter:
         return _escaped(text, self.is_ascii)
 
     def begin(self, revision: int) -> bytes:
-        """Return the first message of a watch that starts after `revision`."""
         return self.progress(revision)
 
     def change(self, revision: int, events: Sequence[bytes]) -> bytes:
-        """Return the message for one revision. `events` are the revision's events, each encoded by the `event` method."""
         fields = b'"revision":%d,"events":[%b]' % (revision, b",".join(events))
         return self._message(b"change", b"id: %d\n" % revision, fields)
 
     def progress(self, revision: int) -> bytes:
-        """Return a progress message, which reports that all changes up to `revision` have been sent."""
         return self._message(b"progress", b"id: %d\n" % revision, b'"revision":%d' % revision)
 
     def error(self, problem: Problem) -> bytes:
-        """Return the last message of a watch, with the reason for its end."""
         body = problem.body(b"GET")
         if self.form is StreamFormat.LINES:
             body = _untyped(body)

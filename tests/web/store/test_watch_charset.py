@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from hraft.http.problems import retry_later
-from hraft.web.store.watch_messages import StreamFormat, WatchFilter
+from hraft.web.store.watch_messages import JsonWatch, StreamFormat
 from tests.support.watch_doubles import delete, messages, put
 from tests.web.watch_cases import WatchTestCase
 
@@ -46,5 +46,5 @@ class CharsetTests(WatchTestCase):
 
     def test_errors_are_escaped_like_events(self) -> None:
         problem = retry_later("stopping", "ü\u2028")
-        self.assertIn(rb"\u00fc\u2028", WatchFilter(b"a", None, is_ascii=True).error(problem))
-        self.assertIn("ü\\u2028".encode(), WatchFilter(b"a", None, form=StreamFormat.LINES).error(problem))
+        self.assertIn(rb"\u00fc\u2028", JsonWatch(b"a", None, is_ascii=True).error(problem))
+        self.assertIn("ü\\u2028".encode(), JsonWatch(b"a", None, form=StreamFormat.LINES).error(problem))

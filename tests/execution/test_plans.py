@@ -10,6 +10,8 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import Clock
 
 from hraft.errors import LeaseNotFound
+from hraft.execution.permissions import Keys, LeaseAccess, SessionAccess, Touch, touches_of
+from hraft.execution.plans import LOCAL, Call, Executor, Plan, Read, Then, Write, uses
 from hraft.http.messages import Request
 from hraft.http.turns import Scheduler
 from hraft.kv.commands import (
@@ -43,8 +45,6 @@ from hraft.kv.commands import (
 )
 from hraft.kv.users import User
 from hraft.steps import Steps
-from hraft.web.permissions import Keys, LeaseAccess, SessionAccess, Touch, touches_of
-from hraft.web.plans import LOCAL, Call, Executor, Plan, Read, Then, Write, uses
 from hraft.web.store.kv import KeyValueApi
 from tests.support.web_doubles import FakeNode
 

@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft import limits
+from hraft.execution.watch_hub import WATCH_ROUND_EVENTS_COUNT
 from hraft.http.problems import Problem
 from hraft.kv.commands import Command, Compact, prefix_end
 from hraft.kv.history import Event
-from hraft.web.store.watch_hub import WATCH_ROUND_EVENTS_COUNT
-from hraft.web.store.watch_messages import WatchFilter
+from hraft.web.store.watch_messages import JsonWatch
 from tests.support.watch_doubles import (
     ALL,
     FakeStream,
@@ -30,7 +30,7 @@ from tests.support.watch_doubles import (
     told,
 )
 
-A_KEY, PREFIX = WatchFilter(b"a", None), WatchFilter(b"b/", prefix_end(b"b/"))
+A_KEY, PREFIX = JsonWatch(b"a", None), JsonWatch(b"b/", prefix_end(b"b/"))
 
 
 class HubTestCase(SynchronousTestCase):
@@ -87,7 +87,7 @@ class DeliveryTests(HubTestCase):
 
     def test_sends_only_matching_keys(self) -> None:
         """One key is no prefix, and a prefix is not its neighbour."""
-        key, prefix, some = (self.watched.watch(view) for view in (A_KEY, PREFIX, WatchFilter(b"b", b"c")))
+        key, prefix, some = (self.watched.watch(view) for view in (A_KEY, PREFIX, JsonWatch(b"b", b"c")))
         self.watched.change(put("a"), put("aa"), put("b"), put("b/"), put("b/x"), put("b0"), put("c"))
         self.watched.settle()
         self.assertEqual([(1, ["a=1"])], told(key.data))
@@ -104,7 +104,7 @@ class DeliveryTests(HubTestCase):
 
     def test_sends_previous_records_on_request(self) -> None:
         """To whom has asked, and for deletions too; null where there was nothing."""
-        asked, not_asked = self.watched.watch(WatchFilter(b"", b"", True)), self.watched.watch()
+        asked, not_asked = self.watched.watch(JsonWatch(b"", b"", True)), self.watched.watch()
         self.watched.change(put("a"), put("a", "2"), delete("a"))
         self.watched.settle()
         events = [message["events"][0] for message in messages(asked.data)[1:]]
@@ -125,9 +125,9 @@ class DeliveryTests(HubTestCase):
     def test_a_change_costs_those_who_do_not_see_it_nothing(self) -> None:
         """A thousand watchers of other keys: not one of them is looked at."""
         self.watched = WatchHarness(watchers_count=2000)
-        streams = [self.watched.watch(WatchFilter(b"k%d" % number, None)) for number in range(1000)]
-        seen: list[WatchFilter] = []
-        self.patch(WatchFilter, "sees", lambda view, key: seen.append(view))
+        streams = [self.watched.watch(JsonWatch(b"k%d" % number, None)) for number in range(1000)]
+        seen: list[JsonWatch] = []
+        self.patch(JsonWatch, "sees", lambda view, key: seen.append(view))
         self.watched.change(put("k7"))
         self.watched.settle()
         self.assertEqual([7], [number for number, stream in enumerate(streams) if told(stream.data)])
@@ -256,7 +256,7 @@ class SlowTests(HubTestCase):
     def slow(self, encode: Any) -> Any:
         """Return the function, for which a millisecond passes with each call."""
 
-        def encode_slowly(view: WatchFilter, event: Event) -> bytes:
+        def encode_slowly(view: JsonWatch, event: Event) -> bytes:
             self.watched.clock.rightNow += 0.001
             encoded: bytes = encode(view, event)
             return encoded
@@ -271,7 +271,7 @@ class SlowTests(HubTestCase):
         change(self.watched.store, *changes)
         behind = [self.watched.watch(since=29) for _ in range(30)]
         follower = self.watched.watch()
-        with patch.object(WatchFilter, "event", self.slow(WatchFilter.event)):
+        with patch.object(JsonWatch, "event", self.slow(JsonWatch.event)):
             clock.turn()
             self.assertLess(0, len([stream for stream in behind if told(stream.data)]))
             self.assertGreater(10, len([stream for stream in behind if told(stream.data)]))
@@ -429,7 +429,7 @@ commands = st.one_of(
 )
 
 
-views = st.sampled_from([ALL, A_KEY, WatchFilter(b"b", b"d"), WatchFilter(b"c", b"")])
+views = st.sampled_from([ALL, A_KEY, JsonWatch(b"b", b"d"), JsonWatch(b"c", b"")])
 
 
 steps = st.lists(
@@ -452,7 +452,7 @@ class ResumingTests(SynchronousTestCase):
     @settings(max_examples=300)
     @given(st.lists(st.tuples(views, st.sampled_from([None, 1, 300])), min_size=3, max_size=3), steps)
     def test_every_change_once_and_in_order(
-        self, clients: list[tuple[WatchFilter, int | None]], happens: list[tuple[str, list[Command] | int | None]]
+        self, clients: list[tuple[JsonWatch, int | None]], happens: list[tuple[str, list[Command] | int | None]]
     ) -> None:
         """Clients are cut off at any moment and go on from the last revision that they heard of: nothing is missing, or twice."""
         watched = WatchHarness()

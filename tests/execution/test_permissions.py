@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraft.execution.permissions import Permission
+from hraft.execution.plans import uses
 from hraft.http.messages import Request
 from hraft.http.problems import Problem
 from hraft.web.api import Api
-from hraft.web.permissions import Permission
-from hraft.web.plans import uses
 from tests.support.route_examples import (
     EXAMPLES,
     Example,

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from hraft.execution.watch_hub import SubscriptionIndex
 from hraft.kv.commands import is_within, prefix_end
-from hraft.web.store.watch_hub import SubscriptionIndex
 
 keys = st.lists(st.sampled_from([0, 97, 98, 254, 255]), max_size=3).map(bytes)
 

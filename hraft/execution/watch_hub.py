@@ -25,12 +25,12 @@ from twisted.python.failure import Failure
 
 from hraft import limits
 from hraft.cooperative_scheduler import CooperativeScheduler
+from hraft.execution.watch_filter import WatchFilter
 from hraft.http.problems import NOT_DONE, RETRY_AFTER_SECONDS, Problem, retry_later, stopping
 from hraft.kv.commands import TO_THE_LAST, is_within
 from hraft.kv.history import Change, Event
 from hraft.steps import Steps
 from hraft.time_budget import CATCH_UP_TURN_SECONDS, WATCH_TURN_SECONDS
-from hraft.web.store.watch_messages import WatchFilter
 
 #: The number of events (changed keys) after which a delivery round, or one portion for a lagging watcher, ends. A revision is
 #: never split: a revision with more events ends its round, and is a portion of its own.

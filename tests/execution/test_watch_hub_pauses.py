@@ -10,7 +10,7 @@ from hraft import limits
 from hraft.kv.commands import DeleteRange, Transaction
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
-from hraft.web.store.watch_messages import WatchFilter
+from hraft.web.store.watch_messages import JsonWatch
 from tests.support.watch_doubles import ALL, FakeStream, WatchHarness, change, delete, expected, messages, put, put_many, told
 
 
@@ -36,7 +36,7 @@ def large_deletion():
 
 def test_a_deletion_that_empties_the_history_ends_no_current_watch():
     watched, deletion = large_deletion()
-    other, same = watched.watch(WatchFilter(b"a", None)), watched.watch()
+    other, same = watched.watch(JsonWatch(b"a", None)), watched.watch()
     watched.change(put("a"), deletion, put("a", "2"))
     watched.settle()
     assert [(6, ["a=1"]), (8, ["a=2"])] == told(other.data)
@@ -47,7 +47,7 @@ def test_a_deletion_that_empties_the_history_ends_no_current_watch():
 def test_previous_values_beyond_the_size_of_the_history_end_their_watch(monkeypatch):
     watched, deletion = large_deletion()
     monkeypatch.setattr(limits, "DEFAULTS", StoreLimits(history_bytes=10_000))
-    stream = watched.watch(WatchFilter(b"", b"", True))
+    stream = watched.watch(JsonWatch(b"", b"", True))
     watched.change(put("a"), deletion)
     watched.settle()
     assert ([(6, ["a=1"])], "compacted") == (told(stream.data), stream.reason)
@@ -67,7 +67,7 @@ def test_watchers_do_not_change_the_replicated_history(later_count):
 
 def test_the_hub_keeps_up_with_writers_of_large_values_that_nobody_watches():
     watched = WatchHarness(KeyValueStore(StoreLimits(history_bytes=2_000_000)))
-    stream = watched.watch(WatchFilter(b"quiet", None))
+    stream = watched.watch(JsonWatch(b"quiet", None))
     for _ in range(20):
         watched.change(*[put("large", "x" * 100_000)] * 8)
         watched.clock.turn()
@@ -91,7 +91,7 @@ def test_writers_may_pass_the_history_while_a_change_is_sent_but_only_so_far(wri
 
 
 @dataclass(frozen=True, slots=True)
-class Shared(WatchFilter):
+class Shared(JsonWatch):
     """A watch that shares its connection with others, as in gRPC."""
 
     number: int = 0
@@ -123,7 +123,7 @@ class SharedStream:
         self.outlet.unread_count += 1
 
 
-VIEWS = [ALL, ALL, WatchFilter(b"a", None), WatchFilter(b"", b"", True), Shared(b"", b""), Shared(b"a", b"c", number=1)]
+VIEWS = [ALL, ALL, JsonWatch(b"a", None), JsonWatch(b"", b"", True), Shared(b"", b""), Shared(b"a", b"c", number=1)]
 
 
 KEYS = st.sampled_from("abc")

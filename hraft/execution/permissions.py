@@ -5,7 +5,7 @@ Each `Endpoint` declares the role that it requires. If authentication is on, an 
     @Endpoint(READER, ...)    users who may read
     @Endpoint(ADMIN, ...)     administrators
 
-In addition, the plan of a request (`hraft.web.plans`) lists the keys, leases and sessions that the request uses. The user's
+In addition, the plan of a request (`hraft.execution.plans`) lists the keys, leases and sessions that the request uses. The user's
 access to them is checked before the plan is executed.
 """
 
