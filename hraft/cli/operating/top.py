@@ -8,12 +8,11 @@ from typing import Any, Final
 
 import click
 import msgspec
-from twisted.internet.defer import Deferred, DeferredList
 
 from hraft.cli.duration_options import WholeSeconds
+from hraft.cli.operating.parallel import in_parallel
 from hraft.cli.operating.survey import member_urls
 from hraft.cli.printing import counted, print_error, shown
-from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import Forbidden, LoginNeeded
@@ -38,7 +37,7 @@ def top(session: Session, seconds: int, count: int | None, rows_count: int) -> N
     on, the command requires the admin role.
     """
     session.silence_seconds += seconds
-    session.run(lambda client: _watch(client, session, seconds, count, rows_count), run_in_reactor)
+    session.run(lambda client: _watch(client, session, seconds, count, rows_count))
 
 
 async def _watch(client: Client, session: Session, seconds: int, count: int | None, rows_count: int) -> None:
@@ -67,13 +66,19 @@ async def _ask_all(client: Client, session: Session, seconds: int) -> tuple[list
     """
     urls = member_urls((await client.cluster()).members)
     endpoint = session.caller.last_url
-    asked = [Deferred.fromCoroutine(_ask(client, url, seconds)) for url in urls.values()]
-    answers: Sequence[tuple[bool, Any]] = await DeferredList(asked, consumeErrors=True)
-    for error in (failure.value for is_done, failure in answers if not is_done):
-        if isinstance(error, LoginNeeded | Forbidden) or not isinstance(error, HraftError):
-            raise error
-    silent = [node_id for node_id, (is_done, _) in zip(urls, answers, strict=True) if not is_done]
-    return [answer for is_done, answer in answers if is_done] or [await _ask(client, endpoint, seconds)], silent
+    answers = in_parallel(_ask_member(client, url, seconds) for url in urls.values())
+    silent = [node_id for node_id, answer in zip(urls, answers, strict=True) if answer is None]
+    return [answer for answer in answers if answer is not None] or [await _ask(client, endpoint, seconds)], silent
+
+
+async def _ask_member(client: Client, url: str, seconds: int) -> dict[str, Any] | None:
+    """Like `_ask`, but return None if the member does not respond."""
+    try:
+        return await _ask(client, url, seconds)
+    except LoginNeeded, Forbidden:
+        raise
+    except HraftError:
+        return None
 
 
 async def _ask(client: Client, url: str, seconds: int) -> dict[str, Any]:
