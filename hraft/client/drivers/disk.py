@@ -84,10 +84,9 @@ def _created(path: str, flags: int = 0) -> Iterator[Callable[[], int]]:
     try:
         if IS_LINUX:  # Other systems do not promise stable inode numbers on file systems such as FAT.
             identity = os.fstat(descriptor)
-        if hasattr(os, "fchmod"):
-            # Set the mode again, because the umask may have removed bits. This can fail on file systems without modes.
-            with suppress(OSError):
-                os.fchmod(descriptor, _MODE)
+        # Set the mode again, because the umask may have removed bits. This can fail on file systems without modes.
+        with suppress(OSError):
+            os.fchmod(descriptor, _MODE)
         yield checked_descriptor
     finally:
         os.close(checked_descriptor())
