@@ -4,8 +4,6 @@ It prints a `Rate` in JSON. It imports nothing else of `benchmarks`, so that the
 If HRAFT_CACERT is set, the client uses TLS, and logs in with HRAFT_USER and HRAFT_PASSWORD.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

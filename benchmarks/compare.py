@@ -4,8 +4,6 @@ The speed of a machine varies, so ratios are only computed within one round. Res
 are shown.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import platform

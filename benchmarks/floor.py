@@ -3,8 +3,6 @@
 A Raft write must be durable on a majority before it is acknowledged. This takes at least one `fdatasync` and one round trip.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import statistics

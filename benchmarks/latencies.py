@@ -1,7 +1,5 @@
 """`compare --latencies`: how long the usual calls take with `AsyncioClient` on hraft, and with aetcd on etcd."""
 
-from __future__ import annotations
-
 import json
 import statistics
 import subprocess

@@ -3,8 +3,6 @@
 It prints the median duration of each row in ms, in JSON. TLS and the login are set as for `benchmarks.client_calls`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Put load on a running cluster and return the results. Responses other than 200 are counted, since they invalidate a result."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import statistics

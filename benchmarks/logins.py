@@ -1,7 +1,5 @@
 """TLS and a password for the nodes of a benchmark."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

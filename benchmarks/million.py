@@ -12,8 +12,6 @@ the time that the reactor was blocked. On a busy machine it includes the time of
 `python -m benchmarks search` measures the dashboard's search in such a cluster.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import statistics

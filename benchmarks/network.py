@@ -4,8 +4,6 @@ Each node advertises the ports of its proxies, so redirects and discovered addre
 one more round trip, for the TCP handshake. There is no packet loss, slow start or bandwidth limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import selectors

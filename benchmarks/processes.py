@@ -1,7 +1,5 @@
 """Memory, CPU time and disk usage of a process."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The part of `compare` with Python programs: the clients of hraft on hraft, beside those of etcd and Consul on their systems."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -6,8 +6,6 @@ The table has the highest figure of all nodes. It includes the snapshot that eac
 time of one event loop iteration, so it depends little on what else the machine does.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -3,8 +3,6 @@
 three nodes of hraft (from any checkout), etcd or Consul, with real disks, started and stopped in the same way.
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

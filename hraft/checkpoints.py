@@ -8,8 +8,6 @@ ordinary key, so it can be told from a setting only by its name and value.
 whatever their version of Python, and it may only change with a new feature level.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

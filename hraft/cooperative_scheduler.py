@@ -3,8 +3,6 @@
 `CooperativeScheduler` runs generators (`Steps`) for a limited time in each turn (event loop iteration).
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, cast
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Parses human-readable durations, such as 90s or 1h30m, for settings and command-line options."""
 
-from __future__ import annotations
-
 import re
 
 DURATION_EXAMPLES = "30, 90s, 5m, 1h30m or PT5M"

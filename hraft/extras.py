@@ -5,8 +5,6 @@ contain a `pip install` command with the name of a distribution: hraft is on no 
 another project.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

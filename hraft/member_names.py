@@ -8,8 +8,6 @@ Raft, its log and the connections between nodes use ids. What people see uses na
 ids. A name cannot be mistaken for an id with a number, because `--id` accepts no spaces.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -5,8 +5,6 @@
 Only `DiskCounters` is thread-safe.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """`hraft serve`: an alias of `twist hraft`, for installations that have no `twist` on the PATH, as with pipx."""
 
-from __future__ import annotations
-
 import runpy
 import sys
 from collections.abc import Sequence

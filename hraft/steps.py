@@ -4,8 +4,6 @@ Write work in this way if it grows with the number of clients, keys or history e
 the pure store can use it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from typing import Final, cast
 

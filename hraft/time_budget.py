@@ -4,8 +4,6 @@ Each kind of work has its own budget. With a common budget, a flood of TLS hands
 connected, and a flood of requests would leave no time to apply their log entries or to send the changes to watchers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ python -m tests.scenarios            coverage by letter, and scenarios without a
 python -m tests.scenarios --tests    also the tests of each scenario
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

@@ -1,7 +1,5 @@
 """Which keys are locks, and how their holders are described."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

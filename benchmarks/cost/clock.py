@@ -1,7 +1,5 @@
 """A clock that advances only when it is set, so that the same timers fire in each run."""
 
-from __future__ import annotations
-
 import time
 
 #: The times at which the clocks start. The monotonic clock starts far from zero, as that of a real machine does.

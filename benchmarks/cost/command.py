@@ -1,7 +1,5 @@
 """Count the bytecodes that one call costs the client and the nodes, and compare them with benchmarks/cost/counts.json."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

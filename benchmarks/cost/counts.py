@@ -1,7 +1,5 @@
 """The recorded counts, and their comparison with measured ones."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Counts the bytecodes that each module executes in this process."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import Counter

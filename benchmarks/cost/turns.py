@@ -1,7 +1,5 @@
 """How the client makes the nodes take turns: it sends an order to one node at a time, and waits for the node's report."""
 
-from __future__ import annotations
-
 from collections import Counter
 from multiprocessing.connection import Connection
 from typing import Literal, NamedTuple

@@ -4,8 +4,6 @@ To add one, write a function that takes a `Worker`, and add it to `CALLS`. It mu
 for the late execution of an attempt that has failed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress

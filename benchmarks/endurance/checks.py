@@ -1,7 +1,5 @@
 """What must never happen. No check depends on the speed of the machine, except for the generous limit of `Watchdog`."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager

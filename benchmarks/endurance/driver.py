@@ -1,7 +1,5 @@
 """The methods that the endurance run needs from each client."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """aetcd, an unmodified client of etcd: one gRPC connection to one node, without timeouts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import contextmanager, suppress

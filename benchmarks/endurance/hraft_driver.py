@@ -1,7 +1,5 @@
 """hraft's three clients, each in the kind of program that it is made for."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

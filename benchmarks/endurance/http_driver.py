@@ -1,7 +1,5 @@
 """A plain HTTP/1.1 connection that is kept alive. Concurrent calls are pipelined."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import deque

@@ -1,7 +1,5 @@
 """Three real nodes and their failures. The methods block, so the run calls them in threads."""
 
-from __future__ import annotations
-
 import hashlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """One connection of an unmodified client of etcd with much data, many watches and many leases, while nodes fail."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A probe with a `known_fault` is an expected failure. When the fault is fixed, remove that text: the probe must then pass.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

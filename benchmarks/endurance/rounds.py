@@ -1,7 +1,5 @@
 """The course of a run: rounds of stages, which are bounded by counts, and the checks after each of them."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

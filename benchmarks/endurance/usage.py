@@ -1,7 +1,5 @@
 """What processes and connections have used. Only for Linux."""
 
-from __future__ import annotations
-
 import gc
 import os
 import socket

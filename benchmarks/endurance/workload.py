@@ -1,7 +1,5 @@
 """The work of one client: it repeats each call until it succeeds, and a watch follows all its writes."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

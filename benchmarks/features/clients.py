@@ -1,7 +1,5 @@
 """The scenarios of the Python clients. Each is written once for all clients, whose differences are in `Client`."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import inspect

@@ -1,7 +1,5 @@
 """Start the systems, let them take turns at each piece of work, and print the report."""
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import itertools

@@ -1,7 +1,5 @@
 """The scenarios of hraft's plugins for other libraries, and the floors that those libraries have without hraft."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncGenerator
 from contextlib import closing

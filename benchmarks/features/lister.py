@@ -3,8 +3,6 @@
 It prints a line after its first list.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """The scenarios of commands and of plain HTTP requests."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

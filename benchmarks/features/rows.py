@@ -1,7 +1,5 @@
 """The table of features."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

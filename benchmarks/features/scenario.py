@@ -1,7 +1,5 @@
 """What a scenario receives and yields."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 For each line on stdin, which is a `Job` in JSON, it prints `Times` in JSON. An error ends the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import faulthandler
 import json

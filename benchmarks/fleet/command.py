@@ -1,7 +1,5 @@
 """Run many programs on one cluster. Exit with 1 unless each gets each change and keeps what it holds."""
 
-from __future__ import annotations
-
 import argparse
 import resource
 import signal

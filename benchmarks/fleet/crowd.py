@@ -1,7 +1,5 @@
 """The processes of the programs, as the judge sees them."""
 
-from __future__ import annotations
-
 import math
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What the judge and the processes of the programs tell each other. Times are monotonic, which all processes share on Linux."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The nodes of hraft or etcd, and their failures. The judge asks both with etcd's JSON API."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

@@ -1,7 +1,5 @@
 """The phases of a run on one system. Each prints its figures, and notes what is wrong."""
 
-from __future__ import annotations
-
 import signal
 import statistics
 import time

@@ -1,7 +1,5 @@
 """One program of the fleet, for each kind of client. It uses only what the clients of hraft 0.4 have, too."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import itertools

@@ -1,7 +1,5 @@
 """A process with many programs. Its argument is the file descriptor of its connection with the judge."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import importlib

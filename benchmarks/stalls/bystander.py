@@ -3,8 +3,6 @@
 Prints a line when it has begun. At the end, it prints its longest write in seconds, and whether the lease has survived.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import select

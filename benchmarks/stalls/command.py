@@ -1,7 +1,5 @@
 """Runs each row on each system, and prints a table."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """Thousands of clients with one connection each. They send prepared bytes, and leave the CPU to the node."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

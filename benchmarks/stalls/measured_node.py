@@ -4,8 +4,6 @@ A turn is everything between two calls of `epoll_wait`: all that other clients a
 does in one go, and depends little on what else the machine does.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import select

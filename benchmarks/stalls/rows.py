@@ -1,7 +1,5 @@
 """The inputs. Each is within the documented limits. A row builds its input, and measures within `with meter(...)`."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -4,8 +4,6 @@ python docs/man/generate.py            write docs/man/*.1, and the ends of the g
 python docs/man/generate.py --check    only say whether they are what would be written (exit status 1 if not)
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Iterator

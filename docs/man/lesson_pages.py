@@ -3,8 +3,6 @@
 The pages only exist in the site, so raft.md has a placeholder instead of links that would be dead in the repository.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from mkdocs.structure.files import File, Files

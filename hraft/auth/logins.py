@@ -15,8 +15,6 @@ learn that a user was removed, so that user can still see its status and read it
 requests from the cluster's users with 503. A node that is far behind also serves its old data to a removed user.
 """
 
-from __future__ import annotations
-
 import secrets
 from base64 import b64decode
 from collections import Counter, OrderedDict

@@ -1,7 +1,5 @@
 """Keeps the users of the user file in memory, and reloads them when the file changes."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from typing import TypeAlias

@@ -1,7 +1,5 @@
 """Click parameter types for options that take seconds. They also accept durations such as 90s, 5m and 1h30m."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,7 +1,5 @@
 """The type of a lease id on the command line."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

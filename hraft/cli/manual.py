@@ -1,7 +1,5 @@
 """Finds the manual of this installation, whose pages the messages of hraft name."""
 
-from __future__ import annotations
-
 import os
 
 

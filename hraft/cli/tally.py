@@ -1,7 +1,5 @@
 """Reports how far a command with several writes has come, so that its exit code never wrongly means "nothing was done"."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

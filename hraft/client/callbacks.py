@@ -3,8 +3,6 @@
 The client never cancels a callback, and closing the client does not wait for callbacks to finish.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

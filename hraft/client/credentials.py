@@ -1,7 +1,5 @@
 """Credentials of a client or a joining node: the value of the Authorization header."""
 
-from __future__ import annotations
-
 import os
 import re
 from base64 import b64decode, b64encode

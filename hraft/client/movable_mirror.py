@@ -1,7 +1,5 @@
 """Lets the pytest plugin redirect an asyncio or Twisted mirror, along with its client, to the node of each test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

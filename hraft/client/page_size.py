@@ -4,8 +4,6 @@ Each page costs its own round trips, so large pages are faster on a network. But
 The nodes limit the bytes of a page regardless of the requested size.
 """
 
-from __future__ import annotations
-
 from hraft import limits
 from hraft.client.routing.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS, Timeouts
 

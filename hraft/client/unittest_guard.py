@@ -3,8 +3,6 @@
 Their runners do not load the pytest plugin, so `isolation.py` cannot redirect their clients to a test node.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable

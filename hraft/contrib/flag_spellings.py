@@ -3,8 +3,6 @@
 `hraft put` uses them too, so this module must work without the extra `openfeature`.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from math import isfinite

@@ -1,7 +1,5 @@
 """Converts names from other libraries, which can have any characters and any length, to parts of hraft keys."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 #: The maximum number of characters in a key part. In UTF-8, they take at most 800 bytes, which leaves room in the key for a

@@ -1,7 +1,5 @@
 """A circuit breaker: while the cluster does not respond, calls fail at once instead of each waiting for its deadline."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

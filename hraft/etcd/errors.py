@@ -1,7 +1,5 @@
 """The error codes and messages of the etcd API, and the translation of hraft's exceptions into them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from twisted.internet.defer import CancelledError

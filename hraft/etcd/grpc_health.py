@@ -3,8 +3,6 @@
 See https://github.com/grpc/grpc/blob/master/doc/health-checking.md.
 """
 
-from __future__ import annotations
-
 from twisted.internet.interfaces import IDelayedCall
 
 from hraft.etcd.grpc_stream import STOPPED, GrpcStream

@@ -1,7 +1,5 @@
 """`Lease/LeaseKeepAlive`: a stream in which a client renews any number of leases."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Long-lived gRPC streams, which stay open as long as their client runs, and how they end on a temporary node failure."""
 
-from __future__ import annotations
-
 from urllib.parse import unquote
 
 from hraft.etcd.errors import UNAVAILABLE, EtcdError

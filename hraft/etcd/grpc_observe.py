@@ -3,8 +3,6 @@
 A client that observes an election counts towards the node's limit on watches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from hraft.etcd.errors import UNAVAILABLE, EtcdError

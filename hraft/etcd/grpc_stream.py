@@ -1,7 +1,5 @@
 """Handles one gRPC call: reads its messages from an HTTP/2 stream, and sends the responses and the final status."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Coroutine
 from typing import Any, Final, Protocol

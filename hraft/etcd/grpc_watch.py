@@ -1,7 +1,5 @@
 """`Watch/Watch`: a gRPC stream in which a client creates and cancels any number of watches."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import Any

@@ -4,8 +4,6 @@ Unlike a watch, a subscription works without a leader, and it may miss events. A
 current state from the store.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager

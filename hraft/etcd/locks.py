@@ -1,7 +1,5 @@
 """The calls of etcd's Lock (`v3lockpb`) and Election (`v3electionpb`) services. `hraft.etcd.lock_queues` does the waiting."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, cast
 

@@ -4,8 +4,6 @@ The store sorts keys by name, but a queue is ordered by age. A short queue is si
 share one cached copy that is sorted by create revision.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from itertools import islice

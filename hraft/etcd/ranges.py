@@ -1,7 +1,5 @@
 """Range reads in the etcd API: finds the keys in a range, and then filters, sorts and limits them."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Iterator
 from heapq import merge

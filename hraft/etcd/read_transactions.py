@@ -1,7 +1,5 @@
 """Read-only etcd transactions. Like range reads, they write no log entry, and they have the limits of a range read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from operator import eq, gt, lt, ne
 from typing import Any, Final

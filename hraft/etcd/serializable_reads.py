@@ -1,7 +1,5 @@
 """Plans for serializable reads, which a node answers from its own data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

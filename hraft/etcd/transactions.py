@@ -1,7 +1,5 @@
 """Translates etcd transactions into transactions of hraft's store, and the store's results into etcd responses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias, cast
 

@@ -1,7 +1,5 @@
 """The etcd calls that hraft does not support, and what to use instead."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from hraft.etcd.errors import UNIMPLEMENTED, EtcdError

@@ -11,8 +11,6 @@ Only `hraft users change` can raise or lower a personal role. Granting a role ne
 keys. Revoking a role removes all of the user's access, and deletes that limit along with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Over HTTP/1.1, each JSON line is sent as exactly one chunk, because clients parse each chunk separately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final

@@ -9,8 +9,6 @@ If a follower cannot apply a committed write within 5 s, the call fails with "re
 effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from hraft.execution.plans import Answer, Write

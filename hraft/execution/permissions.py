@@ -9,8 +9,6 @@ In addition, the plan of a request (`hraft.execution.plans`) lists the keys, lea
 access to them is checked before the plan is executed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import Enum
 from typing import Final, TypeAlias

@@ -12,8 +12,6 @@ The `touches` of a plan are the keys, leases and sessions that it uses. The user
 plan is executed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
 from contextlib import suppress
 from typing import Any, Final, cast

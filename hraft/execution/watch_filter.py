@@ -1,7 +1,5 @@
 """`WatchFilter`: what the watch hub needs to know about a watch, in any API."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 

@@ -11,8 +11,6 @@ Many watchers may share one write buffer, called an *outlet*, for example a gRPC
 continue one after the other.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator

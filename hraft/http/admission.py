@@ -21,8 +21,6 @@ renewal. A *user* is an authenticated client, or any client if authentication is
 A node accepts up to 96 guests at a time (GUESTS_COUNT). Only 48 of them may use gRPC, for up to 2 s each.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence

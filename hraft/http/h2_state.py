@@ -1,8 +1,6 @@
 # mypy: allow-untyped-calls
 """`H2State`: the state of an HTTP/2 connection in the library `h2`, adapted to a server with thousands of streams."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any

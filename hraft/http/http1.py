@@ -15,8 +15,6 @@ The state becomes CLOSING after a timeout, an invalid request or `Connection: cl
 begins with the HTTP/2 preface is handed over to `hraft.http.http2`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import Enum
 from functools import partial

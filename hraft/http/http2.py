@@ -7,11 +7,9 @@ This module connects `h2` to a transport, and limits how much clients can send a
 interpret requests: an `Application` is called with each new stream, and returns the `Receiver` for the stream's data.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from typing import Any, Final, Protocol, TypeAlias, cast
+from typing import Any, Final, Protocol, cast
 
 from h2.errors import ErrorCodes
 from h2.events import (
@@ -82,7 +80,7 @@ VANISHED_SECONDS = 60.0
 #: How long a closing connection may take to deliver what was written to it.
 CLOSE_TIMEOUT_SECONDS = 5.0
 
-Headers: TypeAlias = "tuple[tuple[bytes, bytes], ...]"
+type Headers = tuple[tuple[bytes, bytes], ...]
 
 
 class Receiver(Protocol):
@@ -114,7 +112,7 @@ class Receiver(Protocol):
         """Clean up after the stream has finished, was cancelled, or has lost its connection. Called at most once."""
 
 
-Application: TypeAlias = "Callable[[Http2Stream], Receiver]"
+type Application = Callable[[Http2Stream], Receiver]
 
 
 class Site(Protocol):

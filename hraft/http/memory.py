@@ -7,8 +7,6 @@ connection do not count against the common limit, so small requests are always s
 is smaller for HTTP/1 requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 from hraft.http.problems import ETCD_ERROR, NOT_DONE, UNKNOWN, Problem, retry_later

@@ -1,7 +1,5 @@
 """Error responses as JSON (RFC 9457, Problem Details), and the errors with which the HTTP server itself refuses requests."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Parses HTTP/1.1 requests with llhttp."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,8 +1,6 @@
 # mypy: allow-untyped-calls
 """The HTTP server of a node: limits the number of connections and closes them gracefully."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 from typing import Any

@@ -4,8 +4,6 @@ For each key, a journal is the source as far back as it is complete for that key
 enabling a journal after a mistake hides nothing.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from heapq import merge

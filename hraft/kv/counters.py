@@ -1,7 +1,5 @@
 """Parses and formats values that hold a decimal integer, for the increment operation."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from typing import Final

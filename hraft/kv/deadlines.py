@@ -12,8 +12,6 @@ A put command contains no timestamp. The deadline of its key is therefore 0 unti
 the time in that command. This way, a key never expires too early.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import Final

@@ -7,8 +7,6 @@ Long values with many control characters are also written as base64, because JSO
 MiB of NUL bytes would become a log entry of 6 MiB.
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from msgspec import UNSET, UnsetType

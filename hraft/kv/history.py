@@ -4,8 +4,6 @@ The history is part of the replicated state and of snapshots, so it is the same 
 limited. The oldest changes are removed first, always whole revisions.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby

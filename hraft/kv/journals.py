@@ -6,8 +6,6 @@ journal, and it survives a compaction and a restore. A key with a lease counts a
 Everything here determines the result of commands in the log, so it may only change with a new feature level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 from typing import Final
 

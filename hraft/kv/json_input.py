@@ -1,7 +1,5 @@
 """Helpers for hand-written JSON: they detect duplicate member names, and convert files in other encodings to UTF-8."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from typing import Any, Final

@@ -9,8 +9,6 @@ until its lease would have expired. Two measures cover both:
 - For a lock that the copy lacks, a further lease, the *gate*, makes the store refuse all new leases and locks for `GATE_SECONDS`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from hraft.errors import ProposalDropped

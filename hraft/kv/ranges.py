@@ -3,8 +3,6 @@
 In commands, `end` may be None, which selects only the key `start`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: The special `end` of a range that has no upper bound.

@@ -1,7 +1,5 @@
 """The results of commands, and their JSON encoding, which is used in snapshots and in messages between nodes."""
 
-from __future__ import annotations
-
 from typing import Final, TypeAlias
 
 import msgspec

@@ -12,8 +12,6 @@ size, results are dropped from that user's largest sessions. So a user with many
 users.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from heapq import nlargest
 from operator import attrgetter

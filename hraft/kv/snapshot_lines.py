@@ -3,8 +3,6 @@
 The functions that read a line raise ValueError if it is invalid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated
 

@@ -11,8 +11,6 @@ and a node decodes each line when it arrives. A snapshot stores an unfinished up
 the surviving leases and keys, and a line `{"displaced":{"key":...}}` for each uploaded key whose place such a copy has taken.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby
 from operator import attrgetter

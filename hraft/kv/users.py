@@ -7,8 +7,6 @@ places, a user is encoded as one line of JSON, with hashes of the password and t
     {"user":"web","role":"write","tokens":["sha256$<hash>"],"keys":[{"prefix":"web/","access":"write"}]}
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The two ways in which a student's Raft fails: it violates a property, or its code cannot run."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 #: The sections of "In Search of an Understandable Consensus Algorithm" (extended version) to which the lab refers.

@@ -1,7 +1,5 @@
 """Folds the deliveries that do not matter for a counterexample, so that a reader sees the few that do."""
 
-from __future__ import annotations
-
 from hraft.lab.messages import AppendEntriesResponse, RequestVoteResponse
 from hraft.lab.narration import text_of
 from hraft.lab.state import Event

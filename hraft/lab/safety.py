@@ -3,8 +3,6 @@
 The checks compare each change of a node with all leaders, entries and commits that the run has had so far.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple

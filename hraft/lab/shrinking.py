@@ -3,8 +3,6 @@
 Any failure counts, not only the original one, because each failure shows a bug in the student's code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from hraft.lab.runner import LabRunner, Step

@@ -3,8 +3,6 @@
 As in `hraft.lab.diagnosis`, these warnings never fail a check. Each function yields the texts of its warnings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from hraft.lab.messages import AppendEntries, AppendEntriesResponse, InstallSnapshot

@@ -1,7 +1,5 @@
 """Decides whether a student's file uses the lab's snapshots, which are optional."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Mapping
 from types import ModuleType

@@ -1,7 +1,5 @@
 """Loads a student's file, and turns its syntax errors, exceptions and endless loops into short reports."""
 
-from __future__ import annotations
-
 import ast
 import io
 import linecache

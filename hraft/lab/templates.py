@@ -1,7 +1,5 @@
 """The source of the Raft files that `hraft lab new` writes."""
 
-from __future__ import annotations
-
 from importlib.resources import files
 
 

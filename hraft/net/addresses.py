@@ -10,8 +10,6 @@ localhost if --join only lists this machine. If the cluster spans several machin
 the node takes any free port, and logs it. The endpoints include `unix:PATH`, `systemd:...`, and for HTTP only, `ssl:...`.
 """
 
-from __future__ import annotations
-
 import re
 from ipaddress import AddressValueError, IPv4Address, IPv6Address
 

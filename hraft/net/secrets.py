@@ -6,8 +6,6 @@ No error message contains the secret. The name of a missing file is not shown ei
 where a file name is expected.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

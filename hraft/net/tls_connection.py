@@ -13,8 +13,6 @@
 next event loop iteration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Any

@@ -1,7 +1,5 @@
 """Explanations of OpenSSL's errors, for pyOpenSSL and for Python's ssl module. Imports nothing, so that scripts start fast."""
 
-from __future__ import annotations
-
 #: X509_V_ERR_CERT_HAS_EXPIRED.
 EXPIRED = 10
 #: Messages for OpenSSL's certificate errors, by their numbers (X509_V_ERR_...).

@@ -8,8 +8,6 @@ without indentation. hraft refuses a file that it could only read in part, and a
 file, put its own certificate first, followed by any intermediate ones.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

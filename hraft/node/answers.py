@@ -4,8 +4,6 @@ A single event, such as the loss of leadership, can complete thousands of reques
 callbacks. Running them all at once would block the event loop.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from operator import length_hint

@@ -16,8 +16,6 @@ Writes are accepted as soon as the store is below the quota, and the alarm `quot
 and /health ignore that alarm.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Sequence

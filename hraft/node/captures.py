@@ -11,8 +11,6 @@ wait until the lines are read. The node keeps taking part in Raft in the meantim
   copy of the state. They do not wait for a comparison, because all members compare at once, and the whole cluster would stall.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing
 from inspect import isgeneratorfunction, unwrap

@@ -3,8 +3,6 @@
 While one save is being written, new entries accumulate and form the next save. This gives group commit without a timer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.interfaces import IDelayedCall

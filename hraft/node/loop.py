@@ -4,8 +4,6 @@ A turn processes the Raft core's output once for all events of an event loop ite
 fixed interval. `hraft.node.runtime` implements both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.interfaces import IDelayedCall

@@ -5,8 +5,6 @@ leader's proposals have increasing indexes, and because a leader that steps down
 overwritten.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

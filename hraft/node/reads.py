@@ -3,8 +3,6 @@
 The heartbeat rounds with which a leader confirms that it still leads are in `hraft.raft.read_index`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from heapq import heapify, heappop, heappush

@@ -6,8 +6,6 @@ small file next to the log, the "commit note". With that note, a restarted node 
 leader can determine whether the entries after the noted one are committed.
 """
 
-from __future__ import annotations
-
 from twisted.python.failure import Failure
 
 from hraft.errors import StorageFull, format_error

@@ -5,8 +5,6 @@ the result is too large for the connection at the moment. The follower applies t
 its own state machine.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from copy import deepcopy

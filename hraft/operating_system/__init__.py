@@ -10,8 +10,6 @@ On Windows, these modules use pywin32. It is imported only inside the functions 
 without it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

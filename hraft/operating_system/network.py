@@ -1,7 +1,5 @@
 """Socket options and socket errors that differ between operating systems."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """Portable functions for child processes that exit with their parent, for terminal input, and for resource limits."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Builds command lines that hraft prints for the user to paste: for a POSIX shell, or on Windows for PowerShell 5 and later."""
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -4,8 +4,6 @@ They provide the POSIX behaviour that storage relies on: several threads can sha
 removed while it is open.
 """
 
-from __future__ import annotations
-
 import errno
 import msvcrt
 import os

@@ -5,8 +5,6 @@ The responder of `Hello` is in `hraft.peers.listener`, and the others are in `hr
 Raft messages are not commands: they have no response, and `hraft.peers.wire` encodes them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -13,8 +13,6 @@ The rules change only when a node campaigns and to whom it transfers the leaders
 Rules 4 to 6 limit the number of elections if the preferred voters are unhealthy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from hraft.errors import ChangeRefused

@@ -1,7 +1,5 @@
 """Elections: pre-vote, votes, and which nodes may campaign (Sections 3.4, 3.6.1, 4.2.3, 9.6)."""
 
-from __future__ import annotations
-
 from hraft.errors import BadMessage
 from hraft.raft import avoidance, leader, quorum
 from hraft.raft.explanations import explain_vote

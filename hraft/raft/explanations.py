@@ -3,8 +3,6 @@
 The Raft algorithm does not depend on them.
 """
 
-from __future__ import annotations
-
 from hraft.raft.state import RaftState
 from hraft.raft.types import Entry, EntryId, PreVote, RequestVote
 

@@ -1,7 +1,5 @@
 """The follower: how it handles AppendEntries and InstallSnapshot (Sections 3.5, 5.1)."""
 
-from __future__ import annotations
-
 from hraft.errors import BadMessage
 from hraft.raft.explanations import explain_drop, explain_replacement
 from hraft.raft.state import RaftState

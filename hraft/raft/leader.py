@@ -3,8 +3,6 @@
 See Sections 3.5, 3.6.2, 3.10 and 10.2.1 of Ongaro's dissertation.
 """
 
-from __future__ import annotations
-
 from hraft.errors import BadMessage, ChangeRefused, NotLeader
 from hraft.raft import avoidance, quorum
 from hraft.raft.codec import new_entry

@@ -7,8 +7,6 @@
 its effect is contained in the snapshot.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from operator import attrgetter

@@ -7,8 +7,6 @@ A learner is only promoted to a voter after it has caught up with the log. The l
 learner is a replica. Only an operator can promote a replica.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from hraft.errors import ChangeRefused, NotLeader

@@ -14,8 +14,6 @@ Invariants: 0 <= match_index < next_index, and match_index never decreases, even
 loses its log, the leader replaces its Progress with a new one.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum
 

@@ -4,8 +4,6 @@ For example, five voters have the match indexes 9, 7, 5, 5 and 3. The highest in
 5.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import Enum
 

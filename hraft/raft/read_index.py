@@ -11,8 +11,6 @@ The periodic heartbeats are numbered as rounds, too. No reads are assigned to th
 accepted this node as the leader, which lease reads depend on (Section 6.4.1).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 

@@ -4,8 +4,6 @@ State that only a leader or a candidate needs is kept in a separate object (`Lea
 node has that role. `RaftState.become_follower` is defined here because the code for every role calls it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """The data types of the Raft core: settings, configurations, log entries, messages between nodes, and `Ready`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from enum import Enum
 from typing import TypeAlias

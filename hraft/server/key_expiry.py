@@ -12,8 +12,6 @@ A leader keeps counting from the same starting point for its whole term. If it s
 would lose the duration of each commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

@@ -3,8 +3,6 @@
 If the disk syncs are quick on every node, the cause of slow writes is to be found in the network, the CPU or elections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 A backup has the format of a snapshot file (docs/internals/disk-format.md).
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable
 from contextlib import suppress

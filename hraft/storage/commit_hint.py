@@ -4,8 +4,6 @@ The file is not synced, so writing it is cheap. It only ever refers to an entry 
 file is ignored. So a crash or a damaged disk can make the file useless, but not harmful.
 """
 
-from __future__ import annotations
-
 import re
 from zlib import crc32
 

@@ -23,8 +23,6 @@ entries, the node may not notice. This only affects entries from the second befo
 power failure.
 """
 
-from __future__ import annotations
-
 from zlib import crc32
 
 import msgspec

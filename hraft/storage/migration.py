@@ -7,8 +7,6 @@ run before, so the next start completes a migration that a crash has interrupted
 migration, get the same content as after the migration.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

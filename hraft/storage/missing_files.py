@@ -7,8 +7,6 @@ file. A node exits with 1 if that block is in its log. It drops nothing, so you 
 temporary.
 """
 
-from __future__ import annotations
-
 from hraft.raft.types import EntryId
 from hraft.storage.log import FoundLog
 from hraft.storage.log_end import LogEnd

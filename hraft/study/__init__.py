@@ -16,8 +16,6 @@ stories/        example scenarios: steps with comments. Indented lines are the e
 views           the cluster interface that the steps, the table of nodes and the HTML page use
 """
 
-from __future__ import annotations
-
 from importlib.resources import files
 
 #: The names of the stories (example scenarios) that teach Raft, in the order in which a student should read them.

@@ -4,8 +4,6 @@ A client sends a write to one node. If the node accepts the write, the client wa
 write's log index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from hraft.raft.types import Entry, EntryId

@@ -5,8 +5,6 @@ peer. It also simulates the disks, so a crash loses whatever was not saved. Afte
 node's state, of the state change, and of the cluster as a whole.
 """
 
-from __future__ import annotations
-
 import random
 import zlib
 from collections import Counter

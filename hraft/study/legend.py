@@ -1,7 +1,5 @@
 """Explanations of the notation in the output of `hraft study`. Each is shown once, when its notation first appears."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 

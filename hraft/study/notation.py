@@ -1,7 +1,5 @@
 """Formats log entries, messages and the state of a whole cluster as text for `hraft study`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Times are logical, as in a Lamport diagram: a message takes at least one time un
 has ended.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise

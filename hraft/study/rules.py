@@ -3,8 +3,6 @@
 Each rule is implemented by one function of the Raft core. To remove the rule, that function is monkey-patched while a step runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Runs the steps of `hraft study` on the real Raft core, and describes what its nodes do."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from random import Random

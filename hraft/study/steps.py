@@ -3,8 +3,6 @@
 Each step is a method of a `StepRunner`. The method's parameters and docstring are also the help text of the step.
 """
 
-from __future__ import annotations
-
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence

@@ -3,8 +3,6 @@
 The cluster keeps running after a node's first wrong decision, until a safety violation occurs that would affect users.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -3,8 +3,6 @@
 The interface is the same whether the nodes run hraft's Raft or a student's implementation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 

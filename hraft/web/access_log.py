@@ -8,8 +8,6 @@ There are two kinds of observers:
 While there is no observer, requests are not recorded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from urllib.parse import quote_from_bytes

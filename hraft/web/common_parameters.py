@@ -1,7 +1,5 @@
 """The query parameters and headers that most reads and writes have."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

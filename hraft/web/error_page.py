@@ -1,7 +1,5 @@
 """The HTML page that a browser shows if its request for the dashboard is refused, for example after a wrong password."""
 
-from __future__ import annotations
-
 from html import escape
 from typing import Final
 

@@ -3,8 +3,6 @@
 `hraft.http.admission` implements the rules that use these patterns.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from hraft.http.admission import Patterns

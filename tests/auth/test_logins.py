@@ -1,7 +1,5 @@
 """From an Authorization header to a user: right, wrong, often, at once, and while users change."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The users of a running node while their file is edited."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

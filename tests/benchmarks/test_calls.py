@@ -1,7 +1,5 @@
 """Each kind of call of the endurance run passes with a correct store, and fails with one that has its bug."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from random import Random

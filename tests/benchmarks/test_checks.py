@@ -1,7 +1,5 @@
 """The checks of the endurance run find what they claim to find, and accept what is allowed."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """A command line without a cluster: the client is scripted, and nothing waits."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -1,7 +1,5 @@
 """Data directories for the tools: made by the real storage, and damaged where a test wants it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

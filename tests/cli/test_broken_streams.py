@@ -1,7 +1,5 @@
 """The `hraft` command with a stdin, stdout or stderr that does not work: one line, and an exit code that means nothing else."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

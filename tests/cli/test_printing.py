@@ -1,7 +1,5 @@
 """Values, tables and help texts. Printed data never controls a terminal."""
 
-from __future__ import annotations
-
 import io
 import json
 from unittest import TestCase

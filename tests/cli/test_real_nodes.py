@@ -1,7 +1,5 @@
 """The `hraft` command with real nodes: the examples of docs/use/command-line.md, and commands that run under a lock."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A fake cluster with a client, and helpers that run coroutines while time advances."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Coroutine
 from random import Random

@@ -1,7 +1,5 @@
 """Runs `hosted_program.py` in a real host, stalls the node meanwhile, and judges the notes, the log and the exit status."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

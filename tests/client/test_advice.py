@@ -1,7 +1,5 @@
 """The error for a common mistake names the way out."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.http.problems import Problem

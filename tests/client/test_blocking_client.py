@@ -1,7 +1,5 @@
 """What only concerns BlockingClient: exceptions of the program that uses it, and other systems than Linux."""
 
-from __future__ import annotations
-
 import select
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The programs of docs/use/client.md run through a `kill -9` of the leader, and so does that of docs/start/tutorial.md."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """`TwistedClient.snapshot`: a backup is passed on in pieces, and a part of it is never taken for the whole."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed

@@ -1,7 +1,5 @@
 """What each public call costs, alone and with a few contenders. tests/client/test_cost_in_a_crowd.py has a hundred."""
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

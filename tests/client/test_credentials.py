@@ -1,7 +1,5 @@
 """Credentials of the client, and rejected logins."""
 
-from __future__ import annotations
-
 import copy
 import os
 import pickle

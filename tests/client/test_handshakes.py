@@ -5,8 +5,6 @@ the tests to those of the system. The ways that need further nodes or programs a
 test_handshakes_of_programs.py.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from pathlib import Path
 from urllib.parse import quote

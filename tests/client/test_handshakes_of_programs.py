@@ -1,7 +1,5 @@
 """The ways to connect that the manual names and that need further nodes or programs, with real sockets and real handshakes."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

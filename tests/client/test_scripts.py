@@ -1,7 +1,5 @@
 """Scripts that use the blocking client: normal exit, Ctrl-C, and a client that is not closed. They need no running node."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """What only concerns TwistedClient: your own treq client, and a clean reactor after `close`."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 

@@ -1,7 +1,5 @@
 """The Twisted service of examples/exclusive_service.py in real `twistd`, and a pipeline with a lock in real Scrapy."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.client.scrapy_cases import LOCK_PIPELINE

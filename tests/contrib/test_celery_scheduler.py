@@ -1,7 +1,5 @@
 """The scheduler for Celery beat, with a real node and a faked clock. Celery's default scheduler is the model."""
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from importlib.util import find_spec

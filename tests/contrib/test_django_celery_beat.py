@@ -1,7 +1,5 @@
 """The recipe of docs/integrate/libraries.md for the real django-celery-beat."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections import Counter

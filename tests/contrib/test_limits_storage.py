@@ -1,7 +1,5 @@
 """The storage for `limits`, with a real node. The library's own storage in memory is the model of the sliding window."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

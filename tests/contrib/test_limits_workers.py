@@ -1,7 +1,5 @@
 """The applications of docs/integrate/libraries.md#rate-limits, each with four real workers."""
 
-from __future__ import annotations
-
 import signal
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Check the files of hraft/deploy/ and docs/deploy/ as far as possible without the target systems."""
 
-from __future__ import annotations
-
 import configparser
 import json
 import os

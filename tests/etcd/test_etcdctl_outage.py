@@ -1,7 +1,5 @@
 """Commands of an unmodified etcdctl that wait, while the cluster has no majority."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

@@ -1,7 +1,5 @@
 """The etcd API: responses are compared with those that etcd 3.5.1 gave to the same requests (responses.json)."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from itertools import product

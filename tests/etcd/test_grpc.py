@@ -1,7 +1,5 @@
 """etcd's API over gRPC: what its own clients send, and what they rely on in the answers."""
 
-from __future__ import annotations
-
 import dataclasses
 import gzip
 from itertools import product

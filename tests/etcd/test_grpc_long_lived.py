@@ -1,7 +1,5 @@
 """Streams of gRPC that stay open: through outages, with thousands of watches or leases, and with clients that do not read."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 from unittest.mock import patch

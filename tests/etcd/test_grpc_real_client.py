@@ -1,7 +1,5 @@
 """A real gRPC client that keeps its connection to a real follower."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """A closed gRPC connection is freed without a garbage collection, in every state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """etcd's Lock service with real clients and nodes, and what these clients see of a removed node."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The protobuf form of etcd's messages, compared with what Google's library writes."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import Struct
 

@@ -1,7 +1,5 @@
 """The API of etcd with authentication: clients log in again after certain errors only, and see only keys that they may read."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from typing import Any

@@ -1,7 +1,5 @@
 """The permissions of every route and stream, for every kind of user."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Handlers only make plans, so they are tested without a node; and the executor carries out plans of any protocol."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, get_args
 

@@ -1,7 +1,5 @@
 """Watchers receive every change once and in order, at any reading speed and despite interruptions."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """The lookup of the watchers of a key, against a model that checks every watcher."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 
 import pytest

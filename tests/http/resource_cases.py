@@ -1,7 +1,5 @@
 """A small Klein application to serve in tests."""
 
-from __future__ import annotations
-
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 

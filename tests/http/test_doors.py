@@ -3,8 +3,6 @@
 The tests use the calls of etcd. A batch has their counterparts for one key, and no streams or large messages.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from typing import Any

@@ -1,7 +1,5 @@
 """What the server answers to good, odd and bad requests, however they are split, and what it keeps for them."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 
 import pytest

@@ -1,7 +1,5 @@
 """How connections send their responses, begin before there is an API, and work under TLS."""
 
-from __future__ import annotations
-
 import socket as sockets
 import sys
 from collections.abc import Mapping

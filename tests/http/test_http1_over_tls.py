@@ -3,8 +3,6 @@
 And what only TLS can do wrong.
 """
 
-from __future__ import annotations
-
 from unittest import TestCase
 from unittest.mock import patch
 

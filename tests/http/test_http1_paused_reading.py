@@ -1,7 +1,5 @@
 """TLS delivers all records of one read, even if the connection has paused reading after the first record."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """A closed connection releases its memory at once, in every state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

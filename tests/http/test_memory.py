@@ -1,7 +1,5 @@
 """What clients make a node keep is bounded for all of them together, and strangers make it keep nothing."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Iterator
 from typing import Any

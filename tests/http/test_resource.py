@@ -1,7 +1,5 @@
 """The Klein resource: it answers on the HTTP port, and at any path of an unchanged twisted.web Site."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Callable

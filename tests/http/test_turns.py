@@ -1,7 +1,5 @@
 """No request holds up the reactor for long, however expensive its answer is, and however many arrive at once."""
 
-from __future__ import annotations
-
 import json
 from pkgutil import resolve_name
 from typing import Any

@@ -3,8 +3,6 @@
 All limits are tiny, so that large work is done in steps, and the store drops what exceeds its limits, all the time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 from unittest import mock

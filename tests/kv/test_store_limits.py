@@ -1,7 +1,5 @@
 """What the store forgets, and what it refuses: bounded by the log alone, the same on every node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from unittest import TestCase, mock
 

@@ -1,7 +1,5 @@
 """A page of keys is sent over several reactor turns, while the table changes."""
 
-from __future__ import annotations
-
 from hraft.kv.commands import TO_THE_LAST
 from hraft.kv.table import Table
 

@@ -1,7 +1,5 @@
 """Users of the cluster: what they may do with which keys, and how they are changed."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 
 from hypothesis import given

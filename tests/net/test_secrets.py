@@ -1,7 +1,5 @@
 """Secrets as editors, shells and templates save them: each gives the visible text or an error that names the reason."""
 
-from __future__ import annotations
-
 import io
 import re
 import sys

@@ -1,7 +1,5 @@
 """Listening: at once or not at all, on every address of a name, with one line that says why not."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

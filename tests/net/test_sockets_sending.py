@@ -1,7 +1,5 @@
 """What leaves at once, and what is better left to the reactor."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 from unittest import TestCase

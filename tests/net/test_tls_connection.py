@@ -1,7 +1,5 @@
 """TLS connections: which peers are accepted, which errors the others get, and that nothing leaks."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Nodes, `hraft certs` and the three clients accept and refuse the same files."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from textwrap import indent

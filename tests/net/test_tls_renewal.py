@@ -1,7 +1,5 @@
 """Certificates that change while they are in use: new connections show the new one, and bad files change nothing."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Both ends of one connection under TLS, in memory, as `SecuredEndpoint` and `Secured` make them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

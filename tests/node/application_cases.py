@@ -1,7 +1,5 @@
 """A small state machine of an application, and clusters that run such state machines."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Helpers for the tests of scenarios in a simulated cluster."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 
 from hraft.kv.commands import Set, encode_command

@@ -1,7 +1,5 @@
 """Members compare their states in the background. All of them report a difference, without false alarms (O14)."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import TestCase
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """The log lines of a node are few and readable. Details have the level debug."""
 
-from __future__ import annotations
-
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
 from hraft.node.events import EventLog

@@ -1,7 +1,5 @@
 """What is done when a save succeeds, finds no room, or fails."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import succeed
 from twisted.internet.task import Clock

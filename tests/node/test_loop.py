@@ -1,7 +1,5 @@
 """The turns of the loop, and what the runtime does in them, around a scripted Raft node."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """On a link with little bandwidth, data crosses about once, and a message that takes long is no reason for an election."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.node.interface import SnapshotPolicy

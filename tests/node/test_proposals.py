@@ -1,7 +1,5 @@
 """The line of clients that wait for their entry."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock

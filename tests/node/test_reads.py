@@ -1,7 +1,5 @@
 """Readers between their question and its answer."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase

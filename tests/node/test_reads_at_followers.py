@@ -1,7 +1,5 @@
 """Reads at followers are quick and never stale, and followers receive commits without waiting for a tick."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.node.interface import ReadLevel

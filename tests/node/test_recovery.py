@@ -1,7 +1,5 @@
 """What a restarted node may show: old values, but never fewer keys than before."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.node.recovery import COMMIT_NOTE_SECONDS

@@ -1,7 +1,5 @@
 """A write whose leader was lost is only repeated, or reported as not done, if it was certainly not executed."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

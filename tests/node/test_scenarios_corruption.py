@@ -1,7 +1,5 @@
 """Members that compare their states detect one whose state machine has diverged (O14)."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Stalled, slow, full, failing and wiped disks, and power cuts: acknowledged writes survive."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Elections and leadership transfers in a simulated cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.errors import OutcomeUnknown

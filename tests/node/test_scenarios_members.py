@@ -1,7 +1,5 @@
 """Membership changes in a simulated cluster, with and without faults."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.errors import ChangeRefused, NotLeader, OutcomeUnknown, PeerUnreachable, ProposalDropped

@@ -1,7 +1,5 @@
 """Partitions, lost messages and paused processes in a simulated cluster."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Lease reads and the age of stale reads, with pauses, restarts and leadership transfers."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import TestCase
 

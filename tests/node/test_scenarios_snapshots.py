@@ -1,7 +1,5 @@
 """Sending and installing snapshots in a simulated cluster, under load and with faults."""
 
-from __future__ import annotations
-
 from unittest import TestCase, mock
 
 import pytest

@@ -1,7 +1,5 @@
 """A node protects an application from the usual mistakes in its own state machine, or reports them."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Iterator
 from typing import Any

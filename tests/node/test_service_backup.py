@@ -1,7 +1,5 @@
 """NodeService.backup: one state under its own index, made part by part beside everything else that the node does."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.internet.defer import Deferred

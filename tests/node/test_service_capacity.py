@@ -1,7 +1,5 @@
 """A leader rejects writes that it could not save, apply or answer."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft import limits

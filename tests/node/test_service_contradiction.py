@@ -1,7 +1,5 @@
 """A majority goes back to earlier disks, while the third node has applied later writes (D25)."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 import pytest

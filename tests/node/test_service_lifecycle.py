@@ -1,7 +1,5 @@
 """Starting once, and stopping well."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

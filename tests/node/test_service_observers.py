@@ -1,7 +1,5 @@
 """Those who want to know what becomes of a node."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.node.interface import SnapshotPolicy

@@ -1,7 +1,5 @@
 """Snapshots taken, sent, lost on the way, and installed, between real nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from unittest.mock import patch

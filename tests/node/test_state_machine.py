@@ -1,7 +1,5 @@
 """The state machine and what waits for it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any

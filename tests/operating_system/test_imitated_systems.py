@@ -1,7 +1,5 @@
 """What Wine cannot show: macOS, and the timers of Windows. These tests imitate them."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """The example of docs/internals/wire-format.md: Twisted's own AMP client calls a real node."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Two processes with the data of one node: only one of them is a peer, and the other one learns that it is a copy."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Ways to peers: dialled at once, dialled again, never given up; and what waits in them is bounded."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.errors import BadAddress

@@ -1,7 +1,5 @@
 """Two transports over real TCP: what a fake network cannot show."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Transports over mutual TLS: what peers say arrives as without it, and strangers get nowhere and leave nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A connection that is slow: it stays open, tells what it still carries, and reports the parts that arrive."""
 
-from __future__ import annotations
-
 import msgspec
 from twisted.internet.defer import succeed
 

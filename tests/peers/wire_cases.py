@@ -1,7 +1,5 @@
 """What the tests of the wire format share with each other, and with the fuzz targets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 from unittest import mock

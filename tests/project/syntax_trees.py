@@ -1,7 +1,5 @@
 """The syntax trees of the source, for the tests that check it."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterable, Iterator
 from functools import cache

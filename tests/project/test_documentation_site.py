@@ -1,7 +1,5 @@
 """The documentation builds without warnings, every page is reachable, and no page needs another server."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The table of HTTP error codes in docs/reference/errors.md has exactly the codes of the source."""
 
-from __future__ import annotations
-
 import re
 
 from hraft import errors

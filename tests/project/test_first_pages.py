@@ -1,7 +1,5 @@
 """The pages that a newcomer reads first show the real output of their commands and programs."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

@@ -1,7 +1,5 @@
 """What a new user tries after the README, with real nodes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

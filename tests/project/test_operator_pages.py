@@ -1,7 +1,5 @@
 """The examples of the operators' pages print what these pages show."""
 
-from __future__ import annotations
-
 import gzip
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`twist` finds the plugin in an installed wheel and in a checkout; the wheel and sdist contain the right files."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The commands and programs of the README, with real nodes."""
 
-from __future__ import annotations
-
 import codeop
 import json
 import re

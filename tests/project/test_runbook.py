@@ -1,7 +1,5 @@
 """docs/reference/errors.md has each alarm, and its statuses and messages are those of the source."""
 
-from __future__ import annotations
-
 import ast
 import re
 from functools import cache

@@ -7,8 +7,6 @@ violation raises InvariantBroken, and a cluster that does not recover raises Stu
     python -m tests.raft.raft_worlds FIRST LAST      runs many, and prints those that fail
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 import sys

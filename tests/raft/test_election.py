@@ -1,7 +1,5 @@
 """Terms, elections and votes (Sections 3.4 and 3.6.1), pre-vote (9.6) and leader stickiness (4.2.3)."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 
 import pytest

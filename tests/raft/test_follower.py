@@ -1,7 +1,5 @@
 """The follower: AppendEntries (Section 3.5) and received snapshots (5.1)."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 
 import pytest

@@ -1,7 +1,5 @@
 """The leader: replication and commits (Sections 3.5, 3.6.2), snapshots that it sends (5.1), and leadership transfer (3.10)."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 
 import pytest

@@ -1,7 +1,5 @@
 """The log in memory, what of it is on disk, and the configurations in it."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 
 import pytest

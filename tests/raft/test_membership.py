@@ -1,7 +1,5 @@
 """Membership changes, one server at a time (Chapter 4)."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 from unittest.mock import patch
 

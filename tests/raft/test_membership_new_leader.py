@@ -1,7 +1,5 @@
 """Removals right after an election, when the leader has not found out yet what each voter has."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.errors import ChangeRefused

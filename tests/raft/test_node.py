@@ -1,7 +1,5 @@
 """A whole node: terms, what is persisted before it answers (Section 3.8), compaction (5.1), and lost disks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from unittest import TestCase
 

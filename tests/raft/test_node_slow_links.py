@@ -1,7 +1,5 @@
 """Messages that take long: their parts are contact, and nothing large is repeated meanwhile."""
 
-from __future__ import annotations
-
 from hraft.raft.types import PROBE_BYTES, AppendEntries, Role
 from tests.support.isolated_raft_node import SETTINGS, IsolatedRaftNode, Sent, accepted, heartbeat, of_kind
 

@@ -1,7 +1,5 @@
 """A follower as its leader sees it, against a window kept as a plain list."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 
 import pytest

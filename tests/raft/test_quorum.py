@@ -1,7 +1,5 @@
 """Majorities, against definitions that are slow and obvious."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from unittest import TestCase
 

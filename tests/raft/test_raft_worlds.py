@@ -1,7 +1,5 @@
 """Seeded simulation runs: no invariant is ever broken, and every cluster recovers. See `raft_worlds.py`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import cache
 

@@ -1,7 +1,5 @@
 """A follower's request for a read index can confirm the leader. docs/internals/raft-deviations.md lists the conditions."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.raft.types import AppendEntriesResponse, Role

@@ -1,7 +1,5 @@
 """Messages that wait until what they promise is on disk."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 
 from hraft.raft.state import Outbox

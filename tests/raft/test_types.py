@@ -1,7 +1,5 @@
 """The values of the core: configurations, and settings that are refused."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from unittest import TestCase
 

@@ -1,7 +1,5 @@
 """The expiry of leases in simulated clusters, also across leader changes."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import chain, repeat
 from random import Random

@@ -3,8 +3,6 @@
 The exit status is 1 if the next start may succeed, and 78 if an operator has to correct something first.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Three real `twist hraft` processes lose their leader. tests/system has the other failures of real nodes."""
 
-from __future__ import annotations
-
 from tests.support.processes import ProcessCluster
 
 

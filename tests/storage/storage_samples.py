@@ -1,7 +1,5 @@
 """What the storage tests share: sample entries, a story of saves to break at every step, and what may be found afterwards."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The note of the last committed entry: it is used as it was written, or not at all."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.raft.types import ORIGIN, EntryId

@@ -1,7 +1,5 @@
 """The data directory: made, locked, and marked with whose it is."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """The real file system under the real storage."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

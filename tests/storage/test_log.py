@@ -1,7 +1,5 @@
 """The log on disk: its format, and what a start does with a damaged one. Nothing acknowledged is dropped silently."""
 
-from __future__ import annotations
-
 import re
 from unittest import TestCase
 from zlib import crc32

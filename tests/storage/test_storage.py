@@ -1,7 +1,5 @@
 """What `hraft.storage.storage.Storage` promises."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from unittest import TestCase
 

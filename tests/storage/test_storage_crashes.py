@@ -1,7 +1,5 @@
 """The power fails at every operation on the file system in turn; nothing that was acknowledged may be lost."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 
 import pytest

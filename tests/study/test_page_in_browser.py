@@ -1,7 +1,5 @@
 """The pages of `hraft study --html` in a real browser, on a projector and on a phone. Screenshots are stored in tests/.output."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Playwright controls the browser that is installed on the system, because its own download is not available everywhere.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

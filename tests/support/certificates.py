@@ -3,8 +3,6 @@
 They are created by `hraft.cli.security.certs` with a changed clock.
 """
 
-from __future__ import annotations
-
 import atexit
 import shutil
 import tempfile

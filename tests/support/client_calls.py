@@ -1,7 +1,5 @@
 """Make a client of a fake cluster, and wait for its calls."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Run clients of real nodes in threads."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

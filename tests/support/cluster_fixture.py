@@ -1,7 +1,5 @@
 """The fixtures `cluster` and `fork_server` for tests with real processes."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Decides which cases of the slow tests a commit runs. The other cases get the mark `long_only`, and `.ci/run long` runs them."""
 
-from __future__ import annotations
-
 import pytest
 
 #: The marks of slow tests. A commit runs no test with the mark `long`.

@@ -1,7 +1,5 @@
 """Count calls of hraft's functions: a measure of cost that does not depend on the machine."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A clock that advances with the calls of hraft's functions, so that the length of a turn does not depend on the machine."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Find objects that only a garbage collection releases. Nodes create few of them by design (`hraft.server.process.garbage`)."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 

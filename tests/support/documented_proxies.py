@@ -1,7 +1,5 @@
 """The proxies of docs/deploy before real nodes with TLS. Only addresses and the paths of files are replaced."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from contextlib import AbstractContextManager

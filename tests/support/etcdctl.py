@@ -1,7 +1,5 @@
 """Run an unmodified etcdctl."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

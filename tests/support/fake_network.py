@@ -1,7 +1,5 @@
 """A network of AmpTransports in memory: nothing moves until a test says so, and time is a Clock."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Starts `twist` from a fork server that has imported hraft, which saves a second of processor time for each node."""
 
-from __future__ import annotations
-
 import atexit
 import multiprocessing
 import os

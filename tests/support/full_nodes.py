@@ -1,7 +1,5 @@
 """A node in memory with few places for connections, and with all of its doors."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from h2.config import H2Configuration

@@ -1,7 +1,5 @@
 """The base of tests that call a node through gRPC."""
 
-from __future__ import annotations
-
 from typing import Any, TypeVar
 
 from h2.config import H2Configuration

@@ -1,7 +1,5 @@
 """Real nodes with TLS and users, and the files that their clients need."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import subprocess

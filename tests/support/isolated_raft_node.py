@@ -1,7 +1,5 @@
 """A single Raft node in isolation: the test simulates its peers, disk and clock, and sees every message that it sends."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Keys that a proxy may change in a path, and a check that each call reaches its own key."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft import BlockingClient

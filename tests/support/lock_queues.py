@@ -1,7 +1,5 @@
 """The base of tests with many clients that wait for one lock."""
 
-from __future__ import annotations
-
 from tests.client.client_cases import ClientTestCase
 
 

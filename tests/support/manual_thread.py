@@ -1,7 +1,5 @@
 """Threads in tests: one that runs its jobs only on request, and a reactor that ignores the results of others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Skips the test files in which `-m` can select no test. Importing them would take time, and can need further packages."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A cluster of real NodeServices in one thread: real core, real store, memory for disks, one clock, one seed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Parse the options of a node."""
 
-from __future__ import annotations
-
 from hraft.server.options import parse_options
 from hraft.server.settings import NodeSettings
 

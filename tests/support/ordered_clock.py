@@ -1,7 +1,5 @@
 """A clock for tests with many timers or many steps."""
 
-from __future__ import annotations
-
 from bisect import insort
 from collections.abc import Callable
 

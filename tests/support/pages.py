@@ -1,7 +1,5 @@
 """The examples in the pages of the manual."""
 
-from __future__ import annotations
-
 import re
 from textwrap import dedent
 

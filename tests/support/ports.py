@@ -3,8 +3,6 @@
 The port of a stopped node is free, but must not be given to another test or chaos command.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

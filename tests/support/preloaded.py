@@ -1,7 +1,5 @@
 """Starts `gunicorn --preload` with an application that creates a mirror when it is imported, and checks each worker."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

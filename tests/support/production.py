@@ -4,8 +4,6 @@ These are the tests with the fixture `hraft_node` or a fixture of real_node.py. 
 with the mark `not_in_production`. production_cluster.py describes the cluster.
 """
 
-from __future__ import annotations
-
 import pytest
 
 REPLACED_FIXTURES = {"hraft_node", "node_replacement"}

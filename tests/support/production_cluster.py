@@ -4,8 +4,6 @@ The cluster has three nodes. They use the host name of this machine, TLS on both
 backup, so its revisions are very large and its history is compacted. Its store has no keys at first.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

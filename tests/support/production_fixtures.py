@@ -1,7 +1,5 @@
 """The fixtures that production.py loads for a run with `--production`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

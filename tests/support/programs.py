@@ -1,7 +1,5 @@
 """Other programs that use a cluster of real nodes, such as web servers with their workers."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -4,8 +4,6 @@ with nginx(cluster, plain_nginx(node)) as proxy:
     client = BlockingClient([proxy.url])
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

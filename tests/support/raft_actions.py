@@ -1,7 +1,5 @@
 """States of a Raft node, and arbitrary things that can happen to it."""
 
-from __future__ import annotations
-
 from hraft.errors import HraftError
 from hraft.raft.types import (
     EntryId,

@@ -4,8 +4,6 @@ CI sets HRAFT_NEEDS_ALL=1. A machine that cannot have something declares its nam
 This module is a pytest plugin, so the rule also holds for a test that is skipped in any other way.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A store with two replicas and no processes, and the means to restore a backup into it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Run `hraft restore` against real nodes, pause it between its steps, and open the gate of a restored cluster."""
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

@@ -4,8 +4,6 @@ It replaces the writer thread and the snapshot thread (`run_in_writer` and `run_
 like a disk, and stop with its process.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

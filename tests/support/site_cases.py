@@ -1,7 +1,5 @@
 """The base of tests that use a whole HTTP site."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A TCP proxy on loopback that fails as balancers do: it refuses, stalls and forgets connections."""
 
-from __future__ import annotations
-
 import select
 import socket
 from contextlib import suppress

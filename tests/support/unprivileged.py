@@ -4,8 +4,6 @@ If root runs the command, pytest runs as the user `nobody`, with a temporary hom
 checkout, the virtual environment and its Python.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import subprocess

@@ -1,7 +1,5 @@
 """Shared by the tests of users: one user of each kind, their Authorization headers, and a site with these users."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What the tests of watches share: a store with changes in it, and streams whose clients read on demand."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, field

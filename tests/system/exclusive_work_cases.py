@@ -1,7 +1,5 @@
 """The manual's recipes for exclusive work, each as a program that does the work of exclusive_work.py."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """A client that writes continuously while a cluster changes, and checks that no acknowledged write is lost."""
 
-from __future__ import annotations
-
 import http.client
 import threading
 from types import TracebackType

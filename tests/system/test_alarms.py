@@ -1,7 +1,5 @@
 """Alarms of real nodes over HTTP: a member whose state differs, and a lost quorum."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

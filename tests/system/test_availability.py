@@ -1,7 +1,5 @@
 """Clusters stay available during rolling restarts, large transfers, log rotation and changes in DNS."""
 
-from __future__ import annotations
-
 import re
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Backup and restore of a running cluster, and recovery from a single remaining data directory."""
 
-from __future__ import annotations
-
 import http.client
 import shutil
 import subprocess

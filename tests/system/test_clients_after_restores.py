@@ -1,7 +1,5 @@
 """Running clients continue in a restored or recovered cluster, also without threads and with short deadlines."""
 
-from __future__ import annotations
-
 import signal
 import time
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """Real nodes work correctly while their wall clocks jump, run backwards or stop (N10)."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator

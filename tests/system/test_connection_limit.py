@@ -1,7 +1,5 @@
 """Real nodes with few files, which clients fill. `tests/http/test_connection_limit.py` tries each door in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import os

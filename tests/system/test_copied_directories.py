@@ -1,7 +1,5 @@
 """Copies of a data directory: the complete one is kept, and a rejected one has a way out that loses nothing."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

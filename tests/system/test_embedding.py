@@ -1,7 +1,5 @@
 """The application of docs/use/embedding.md with its own state machine on three real nodes, one of which is killed."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import subprocess

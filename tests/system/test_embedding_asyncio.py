@@ -1,7 +1,5 @@
 """The FastAPI applications of docs/use/embedding.md, and the procedures of that page, with real processes."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Run the application of docs/use/embedding.md and its examples exactly as printed."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

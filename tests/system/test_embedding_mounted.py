@@ -1,7 +1,5 @@
 """An application that has the API below /store, with each kind of client."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

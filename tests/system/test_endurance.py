@@ -1,7 +1,5 @@
 """One round of `python -m benchmarks endurance`, which is bounded by counts."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 The oracle is the work itself, and not the holder of the lock, because work can outlive its lock: see exclusive_work.py.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Writes at a real follower whose results are together much larger than the queue between two nodes."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 

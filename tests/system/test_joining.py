@@ -1,7 +1,5 @@
 """Nodes that join: through any member, before that member is up, repeatedly; and nodes that are rejected."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

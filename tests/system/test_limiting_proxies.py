@@ -1,7 +1,5 @@
 """Real nginx that limits the rate of requests, or loses responses. Each write takes effect exactly once."""
 
-from __future__ import annotations
-
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor

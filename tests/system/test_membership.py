@@ -1,7 +1,5 @@
 """Membership changes under load with real processes: no acknowledged write is lost."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

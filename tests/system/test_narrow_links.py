@@ -1,7 +1,5 @@
 """Real nodes on a link of a few Mbit/s: data crosses it about once, and the leader stays."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

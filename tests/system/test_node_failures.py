@@ -1,7 +1,5 @@
 """Node failures: the others continue, no acknowledged write is lost, and restarted nodes catch up."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import signal

@@ -1,7 +1,5 @@
 """Real nginx and haproxy before a node: as in the manual, and with common mistakes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

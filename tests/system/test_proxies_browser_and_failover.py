@@ -1,7 +1,5 @@
 """Proxies with a real browser, and with a node that fails."""
 
-from __future__ import annotations
-
 import http.client
 
 import pytest

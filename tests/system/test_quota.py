@@ -1,7 +1,5 @@
 """A full store with real nodes: at every door, and under a limit of memory."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

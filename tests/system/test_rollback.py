@@ -1,7 +1,5 @@
 """All disks of a cluster go back in time, as in "Rolling back disks or machines" of docs/operate/backups.md."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """One name is one lock: for Python, the command, etcdctl, the manual's script with curl, and the previous release."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Split brain with real nodes: returning machines, partitions, and restores by mistake. No acknowledged write may disappear."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import ssl

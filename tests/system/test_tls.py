@@ -1,7 +1,5 @@
 """Real nodes with TLS between nodes and for clients, with certificates as in docs/operate/security.md#tls."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import shlex

@@ -1,7 +1,5 @@
 """Real nodes with users: the examples of docs/operate/security.md, joining, reloads, and a search for leaked secrets."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -1,7 +1,5 @@
 """Watches of real nodes while nodes are killed, and a thousand watches on one node."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import resource

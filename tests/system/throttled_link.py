@@ -5,8 +5,6 @@
 It shapes the loopback device of its network namespace with `tc`. Requests of clients pass by the link.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`hraft.testing`, and the example of docs/use/testing.md."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

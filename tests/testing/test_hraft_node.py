@@ -1,7 +1,5 @@
 """The fixture `hraft_node`. `hraft_cluster` has its tests in tests/testing/test_hraft_cluster.py."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The nodes of the fixture `hraft_node` and of `hraft dev` end with the process that has started them, and not before."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The file of --access-log."""
 
-from __future__ import annotations
-
 import gzip
 import re
 import signal

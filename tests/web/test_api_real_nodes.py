@@ -1,7 +1,5 @@
 """/v1 with real nodes: requests to any node, atomic compare-and-set, and retries after a leader was killed."""
 
-from __future__ import annotations
-
 import http.client
 import signal
 from concurrent.futures import ThreadPoolExecutor

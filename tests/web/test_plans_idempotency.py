@@ -1,7 +1,5 @@
 """Idempotency-Key: a write that is repeated is done once and answered alike; what may have been done is never done again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

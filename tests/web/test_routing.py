@@ -1,7 +1,5 @@
 """The URL maps of a node: Werkzeug accepts their rules, and each request reaches the route of its URL or is refused there."""
 
-from __future__ import annotations
-
 import re
 from itertools import combinations
 

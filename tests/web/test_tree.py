@@ -1,7 +1,5 @@
 """The HTTP port of a node whose state machine is an application's own: the cluster, and nothing of a store that is not there."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, cast
 

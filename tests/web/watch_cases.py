@@ -1,7 +1,5 @@
 """The base of tests that read a stream of changes."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

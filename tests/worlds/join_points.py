@@ -1,7 +1,5 @@
 """Counts the coverage points of joins, withdrawals and `ends_lease`, from the commands that the nodes apply."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

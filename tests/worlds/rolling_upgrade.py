@@ -4,8 +4,6 @@ The nodes always run the present code. A node that stands for the previous relea
 never raises the level itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace

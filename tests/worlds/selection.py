@@ -1,7 +1,5 @@
 """`Selection`: which simulation run to execute, and the command line that reproduces it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from hraft.simulation.machine.world_config import WORLD_SECONDS, WorldConfig, draw_shape

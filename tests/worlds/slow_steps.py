@@ -4,8 +4,6 @@ A `CooperativeScheduler` pauses when it has used up its time slice. In a simulat
 computation takes no simulated time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any, cast

@@ -3,8 +3,6 @@
 `python -m tests.release.planted` runs the whole table before a release.
 """
 
-from __future__ import annotations
-
 import ast
 from unittest.mock import patch
 

@@ -3,8 +3,6 @@
 This is a sample. `python -m tests.worlds --seeds 200 --jobs 2` runs the full set.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

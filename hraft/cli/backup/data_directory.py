@@ -4,8 +4,6 @@ This module reads the snapshots and the valid part of the log. It changes nothin
 file. The section "What a start does" in docs/internals/disk-format.md describes how a starting node handles the same damage.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

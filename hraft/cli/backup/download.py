@@ -1,7 +1,5 @@
 """Downloads a backup from a running cluster, and verifies it."""
 
-from __future__ import annotations
-
 import os
 
 from hraft.cli.backup.snapshot_files import has_store

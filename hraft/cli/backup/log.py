@@ -1,7 +1,5 @@
 """The `hraft log` commands, which read the data directory of a stopped node."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """Chooses the ids and the revision with which a store continues after a restore or a recovery."""
 
-from __future__ import annotations
-
 from hraft.storage.storage import INDEX_NANOSECONDS, PAST_TIME_INDEX
 
 #: If the wall clock is too far behind to supply new indexes and revisions, a restored cluster skips at least this many instead.

@@ -1,7 +1,5 @@
 """The commands `hraft restore` and `hraft recover`."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

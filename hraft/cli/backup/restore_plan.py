@@ -3,8 +3,6 @@
 `hraft.kv.restore` has the rules that the nodes follow. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Sends the steps of a restore to a running cluster (see `hraft.kv.restore`). The client retries each of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

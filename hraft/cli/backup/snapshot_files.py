@@ -1,7 +1,5 @@
 """Opens a snapshot or a backup file read-only, verifies it, and reads its lines."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`Copy`: the contents of a backup in memory."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import chain, islice
 

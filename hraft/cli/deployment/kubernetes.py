@@ -1,7 +1,5 @@
 """`hraft deploy kubernetes`: prints a manifest from a template in `hraft/deploy/`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from importlib import resources

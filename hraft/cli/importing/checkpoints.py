@@ -4,8 +4,6 @@ A checkpoint is a key that records a job's progress, such as the last period of 
 job may run twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

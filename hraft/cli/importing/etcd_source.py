@@ -1,7 +1,5 @@
 """Reads all keys and leases of a running etcd through its JSON gateway."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import urlsplit

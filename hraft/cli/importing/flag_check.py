@@ -5,8 +5,6 @@ is set to `off` looks like a switch, so the import does not change it to another
 the `variants` of a definition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from hraft.cli.importing.key_files.entries import REPORTED_PROBLEMS_COUNT

@@ -3,8 +3,6 @@
 A key that stays in the store can take precedence over a value from the file, or the other way round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Final

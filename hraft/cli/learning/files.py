@@ -1,7 +1,5 @@
 """Reads the student's files, and writes pages."""
 
-from __future__ import annotations
-
 import os
 from typing import NoReturn
 

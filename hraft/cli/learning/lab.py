@@ -1,7 +1,5 @@
 """`hraft lab`: writes a starter file for a student's own Raft, and checks that Raft."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """`hraft lab run`: runs a student's Raft as one node of a real cluster."""
 
-from __future__ import annotations
-
 import click
 
 

@@ -1,7 +1,5 @@
 """The output of `hraft lab check --server`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

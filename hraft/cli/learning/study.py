@@ -1,7 +1,5 @@
 """`hraft study`: runs a lesson, a file of steps, or the steps that a student types."""
 
-from __future__ import annotations
-
 import os
 import sys
 from bdb import BdbQuit

@@ -1,7 +1,5 @@
 """Prints steps, their descriptions and the table of the nodes, and reads what a student types."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """The `hraft lease` commands, which grant, renew, show, list and revoke leases."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

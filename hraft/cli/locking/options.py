@@ -1,7 +1,5 @@
 """The options that `hraft lock`, `once` and `elect` share, and the parsing of their COMMAND."""
 
-from __future__ import annotations
-
 import click
 
 from hraft import limits

@@ -1,7 +1,5 @@
 """Leaves Ctrl-C to the user's command while that command runs under a lock."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

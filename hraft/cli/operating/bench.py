@@ -3,8 +3,6 @@
 It writes HTTP requests directly to its connections, because the overhead of the client library would distort the results.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable
 from time import monotonic

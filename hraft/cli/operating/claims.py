@@ -1,7 +1,5 @@
 """Requests a node's claim: what it reports at /v1/discovery about its own cluster and other clusters that it has detected."""
 
-from __future__ import annotations
-
 from hraft.client.errors import BadResponse, ClientError
 from hraft.client.routing.caller import Caller
 from hraft.client.wire.messages import Request, check_success

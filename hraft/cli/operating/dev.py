@@ -1,7 +1,5 @@
 """`hraft dev`: a cluster of three nodes in one terminal, to try hraft and to develop applications."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

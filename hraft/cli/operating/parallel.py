@@ -1,7 +1,5 @@
 """Asks several nodes at the same time, with a thread for each."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Iterable
 from threading import Thread
 from typing import Any

@@ -3,8 +3,6 @@
 It does not run the node. `hraft.__main__` does that, before the rest of the command-line tool is imported.
 """
 
-from __future__ import annotations
-
 import click
 
 

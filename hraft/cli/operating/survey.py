@@ -7,8 +7,6 @@ Each command sends its own requests to the members, because `status` must start 
 other clusters, which may not receive credentials.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """`hraft top`: continuously shows which clients, requests and keys cause the most load on a cluster."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any, Final

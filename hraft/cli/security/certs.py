@@ -1,7 +1,5 @@
 """The `hraft certs` commands: a small certificate authority (CA)."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

@@ -4,8 +4,6 @@ In a folder named `flags/`, `hraft put` warns if you replace a percentage with a
 with other text. It still writes the value, and prints the command that undoes it.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

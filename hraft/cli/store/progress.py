@@ -1,7 +1,5 @@
 """Shows the progress of a command that reads or writes many keys."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

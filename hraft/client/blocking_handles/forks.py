@@ -8,8 +8,6 @@ begins with the parent's content. It starts to follow changes a second after the
 opened in a `with` block starts to follow changes only when it is read.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from weakref import ref

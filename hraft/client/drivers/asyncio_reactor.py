@@ -3,8 +3,6 @@
 With that reactor, which Scrapy uses for example, a callback may await both asyncio futures and Deferreds.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Coroutine, Generator
 from functools import partial

@@ -5,8 +5,6 @@ does not notice this, and would read, write or close the application's file. So 
 checks it before it uses the socket again.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """`RealDisk`: access to the cache files of mirrors, which several threads and processes may read and replace at once."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

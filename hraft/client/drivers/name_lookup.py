@@ -1,7 +1,5 @@
 """Resolves host names for the blocking client. The rules of `blocking.py` about signal handlers apply."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from functools import partial

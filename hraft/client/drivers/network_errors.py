@@ -1,7 +1,5 @@
 """Distinguishes the errors of blocking sockets from exceptions that a program's signal handler raises."""
 
-from __future__ import annotations
-
 import http.client
 import re
 import ssl

@@ -19,8 +19,6 @@ InvalidSettings or Unavailable.
 With pyuwsgi, a mirror that is created before `pyuwsgi.run()` starts its thread in the process that becomes the master.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator

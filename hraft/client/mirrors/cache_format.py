@@ -1,7 +1,5 @@
 """Encodes and decodes the cache file of `mirror(cache=...)`. docs/internals/disk-format.md describes the format."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterable
 from operator import attrgetter

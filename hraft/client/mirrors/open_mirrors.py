@@ -1,7 +1,5 @@
 """Counts the open mirrors in this process, to warn an application that keeps opening mirrors of the same prefix."""
 
-from __future__ import annotations
-
 from weakref import ref
 
 from hraft.client.routing.scope import Scope

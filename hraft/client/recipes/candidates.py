@@ -1,7 +1,5 @@
 """Finds the leader of an election: the oldest candidate, which can be an hraft client or an etcd client."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from hraft.client.calls import ScopedCalls

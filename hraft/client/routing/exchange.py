@@ -1,7 +1,5 @@
 """One HTTP exchange: sends a request with the client's credentials to one node, and reads the response."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from hraft.client.credentials import Credentials

@@ -5,8 +5,6 @@ lost, and a wrong guess can make a lease expire. So two kinds of requests are he
 checks the lock key between renewals.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial

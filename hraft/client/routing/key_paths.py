@@ -6,8 +6,6 @@ leader nor a permission to do so. If a proxy has shortened the path, the key is 
 that case, the real request is wrapped in a batch request, whose body the proxy does not change.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Hashable
 from posixpath import normpath

@@ -1,7 +1,5 @@
 """Reads the member list, so that a client with one endpoint can fail over. `Probes.check_members` verifies the members."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from hraft.client.errors import ClientError

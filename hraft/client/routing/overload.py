@@ -10,8 +10,6 @@
 7. While all nodes return errors, connections are not replaced for each retry (`reconnect`).
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Protocol
 

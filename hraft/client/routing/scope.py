@@ -16,8 +16,6 @@ model, and the model refers to the global variables of the module that defines i
 stays open until it is closed. `open_mirrors` warns when a process has 20 open mirrors of one prefix.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A node finds its peers by its own `--port`. So each node gets a range of ports o
 place of each peer.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import Callable

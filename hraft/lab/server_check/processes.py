@@ -1,7 +1,5 @@
 """Three processes of a student's server, and the HTTP requests that a scenario sends to them."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

@@ -1,7 +1,5 @@
 """The four scenarios that a student's server must pass. Each gets a new cluster, and raises Failed if the server is wrong."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

@@ -12,8 +12,6 @@ election timeout to a failover. The preferred voters, which run without it, are 
 - If one can't reach a majority, each hand-over to it fails and stops writes for about four election timeouts.
 """
 
-from __future__ import annotations
-
 from hraft.member_names import name_of
 from hraft.node.environment import Environment
 from hraft.node.events import EventLog

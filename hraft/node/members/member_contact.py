@@ -1,7 +1,5 @@
 """Reports when another member goes down or comes back, based on this node's connections."""
 
-from __future__ import annotations
-
 from hraft.member_names import name_of
 from hraft.node.environment import Environment
 from hraft.node.events import EventLog

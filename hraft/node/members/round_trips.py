@@ -1,7 +1,5 @@
 """Reports the round-trip times to the other members, and warns if the election timeout is too short for them."""
 
-from __future__ import annotations
-
 from hraft.limits import ELECTION_ROUND_TRIPS_COUNT
 from hraft.member_names import name_of
 from hraft.node.environment import Environment

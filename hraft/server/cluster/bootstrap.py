@@ -19,8 +19,6 @@ If the founder fails before the other nodes have joined, they wait for it. If it
 others, so that they stop waiting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """The texts that tell the operator what a node does in a split brain, and which step loses no data."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Final
 

@@ -4,8 +4,6 @@ The command line arguments are the parent's process id, the module name, and the
 because it may have ended before this process can look the id up.
 """
 
-from __future__ import annotations
-
 import os
 import runpy
 import sys

@@ -4,8 +4,6 @@ Each line on stdin is a JSON list: the path of the log file, followed by the opt
 node and starts a new one. An empty list only stops the current node. The process exits when stdin is closed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Starts nodes as child processes on this machine, for `hraft dev` and for tests of applications."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Exits the process immediately after a fatal error, even if the disk or the log hangs."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

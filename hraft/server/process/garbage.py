@@ -19,8 +19,6 @@ The fallback has two limits:
 - It does not work with PYTHONMALLOC=malloc, because Python then counts no blocks.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import sysconfig

@@ -1,7 +1,5 @@
 """Counts the warnings and errors that the process logs, for the metrics."""
 
-from __future__ import annotations
-
 from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogPublisher
 from zope.interface import implementer
 

@@ -1,7 +1,5 @@
 """Writes the log messages of a node to a file without blocking the reactor thread."""
 
-from __future__ import annotations
-
 import atexit
 import io
 import os

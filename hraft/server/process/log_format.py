@@ -3,8 +3,6 @@
 If the log goes to the systemd journal, each line is prefixed with its syslog priority.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Finds the memory limit of this process, and divides that memory among the store, the log and the client buffers."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import suppress

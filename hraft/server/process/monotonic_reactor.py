@@ -1,7 +1,5 @@
 """Gives a node monotonic time inside an application whose reactor uses the wall clock, as Twisted's do by default."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Hands an application's calls from other threads to the reactor thread, because a node is not thread-safe."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Generator
 from concurrent.futures import Future

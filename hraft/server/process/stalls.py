@@ -1,7 +1,5 @@
 """Measures how long the reactor thread is blocked, and notices jumps of the wall clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.interfaces import IReactorTime

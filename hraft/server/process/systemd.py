@@ -1,7 +1,5 @@
 """Reports startup, status and watchdog signals to systemd, with the protocol of sd_notify(3)."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, MutableMapping

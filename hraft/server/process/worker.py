@@ -1,7 +1,5 @@
 """A worker thread for blocking calls, and throttling for CPU-bound background work."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from queue import SimpleQueue

@@ -1,7 +1,5 @@
 """A simulation that is checked after every event, and hooks that inject a fault when a certain event happens."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from hraft.raft.types import Save

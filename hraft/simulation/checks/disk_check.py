@@ -4,8 +4,6 @@ In a crash, a simulated disk can lose writes that were not fsynced. So if a save
 the next start can detect the bug.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress

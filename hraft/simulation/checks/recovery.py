@@ -1,7 +1,5 @@
 """Checks that a cluster recovers after its faults: all members get the same log and state, and no disk has lost data."""
 
-from __future__ import annotations
-
 import gc
 
 from hraft.simulation.checks.checked_world import CheckedWorld

@@ -1,7 +1,5 @@
 """Checks that an application's state machine survives a restart from a snapshot, which few tests are long enough to cause."""
 
-from __future__ import annotations
-
 import gc
 import warnings
 from collections.abc import Callable, Iterable, Sequence

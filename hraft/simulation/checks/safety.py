@@ -4,8 +4,6 @@
 `SafetyChecks` observes the nodes, and examines only what has changed since its last check, so a long log does not slow it down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any

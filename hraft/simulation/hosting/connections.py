@@ -3,8 +3,6 @@
 `Routes` models the network between clients and nodes. Simulations override its methods to inject faults.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from enum import Enum

@@ -1,7 +1,5 @@
 """An asyncio event loop that runs on simulated time. Each of its callbacks is scheduled as an event of the simulator."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine

@@ -4,8 +4,6 @@ It runs users' programs, which were not written for the simulator. So it detects
 such as real I/O and threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """Creates the clients of a simulated `Cluster`, and runs the asyncio programs that use them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Coroutine, Mapping

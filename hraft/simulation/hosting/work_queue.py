@@ -4,8 +4,6 @@ A node handles one request or handshake at a time, so its response times grow wi
 bypass this queue. Sending data and handling a forwarded request take no time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

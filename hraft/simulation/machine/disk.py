@@ -4,8 +4,6 @@ The disk can also be full, fail operations, or have missing files. For every fil
 the content as of the last fsync, and the changes since that fsync.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

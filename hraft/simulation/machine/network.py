@@ -10,8 +10,6 @@ their encoding is not simulated.
 As over TCP, requests (`call`) are not lost one by one: they fail when a process stops or a link is cut.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from random import Random

@@ -1,7 +1,5 @@
 """Virtual time: the clock of a simulation run, and the simulated processes and disk threads that it drives."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

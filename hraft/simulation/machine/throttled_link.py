@@ -1,7 +1,5 @@
 """A simulated network link with limited bandwidth. Its connections queue their messages, and take turns sending."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The trace keeps a hash of all events, which shows whether two runs are identical
 after a failure.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from hashlib import blake2b
 from typing import Any

@@ -4,8 +4,6 @@
 with a `Violation`.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ The recording is embedded in the page as JSON, and page.js draws it. page.js ins
 never as HTML.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Sequence
 from hashlib import sha256

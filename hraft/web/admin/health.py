@@ -4,8 +4,6 @@ A result has the status 200 or 503. Its body has one line of text per check if a
 otherwise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Only that command is meant to send the steps, because it verifies and prepares the backup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, cast
 

@@ -16,8 +16,6 @@ does not raise the revision that far.
 If the revision was lower than `at_least`, the cluster discards its history of changes, and watches end with `compacted`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,8 +1,6 @@
 # mypy: allow-untyped-calls
 """/v1/snapshot: a consistent backup of the whole store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

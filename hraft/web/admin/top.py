@@ -1,7 +1,5 @@
 """`GET /v1/requests`, the data source of `hraft top`: counts a node's requests for a few seconds, and returns statistics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from heapq import nlargest
 from operator import attrgetter

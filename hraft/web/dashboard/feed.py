@@ -8,8 +8,6 @@ current metrics, once a second. `happenings` lists the node's events, each with 
 `error` ends the stream.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol

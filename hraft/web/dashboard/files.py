@@ -1,7 +1,5 @@
 """The static files of the dashboard, and their security headers."""
 
-from __future__ import annotations
-
 from functools import cache
 from hashlib import sha256
 from importlib.resources import files

@@ -1,8 +1,6 @@
 # mypy: allow-untyped-calls
 """The HTTP routes of the dashboard."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -11,8 +11,6 @@ empty, and it waits for every older key that begins with `NAME/`. The key of a P
 `GET /v1/leases` and `/v1/locks` accept `level=`. `/v1/locks` also accepts `prefix=` and `limit=`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple, TypeAlias, get_args

@@ -1,7 +1,5 @@
 """The filter of a watch, and the encoding of its messages."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`hraft log` reports on intact and damaged directories, and writes nothing."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

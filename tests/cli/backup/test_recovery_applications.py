@@ -1,7 +1,5 @@
 """`hraft restore` and `hraft recover` for an application with its own state machine."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`hraft deploy` writes files that fit this installation, and replaces none that an operator has changed."""
 
-from __future__ import annotations
-
 import sys
 import sysconfig
 from pathlib import Path

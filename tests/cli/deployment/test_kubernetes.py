@@ -1,7 +1,5 @@
 """`hraft deploy kubernetes` prints a manifest in which the options stay text. tests/release/integrations runs it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

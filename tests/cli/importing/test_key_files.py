@@ -1,7 +1,5 @@
 """Files for `hraft import` and `hraft export`, as people and spreadsheets save them."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """`hraft lock NAME -- COMMAND`: no child process outlives the lock, and the terminal works as usual."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

@@ -1,7 +1,5 @@
 """The periods and arguments of `hraft once`. tests/cli/locking/test_once_real_nodes.py runs commands."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

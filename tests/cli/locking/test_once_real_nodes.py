@@ -1,7 +1,5 @@
 """Jobs that run once, with real nodes: the recipe for cron, the command, and permissions."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

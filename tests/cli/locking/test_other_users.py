@@ -1,7 +1,5 @@
 """A command with processes that hraft may not signal, as under sudo: they are stopped if possible, and reported otherwise."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -1,7 +1,5 @@
 """Locks with several holders, with real nodes: the command."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """`hraft status` while the nodes see another cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.node.health import ADVICE

@@ -1,7 +1,5 @@
 """`hraft dev` with real nodes: a user kills one, starts it again, stops all of them and comes back later."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

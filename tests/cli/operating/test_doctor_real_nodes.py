@@ -1,7 +1,5 @@
 """`hraft doctor` with real nodes: a healthy cluster, a killed node, and its data directory."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`hraft doctor` finds and compares the clusters of a split brain, and never advises to stop the only one that works."""
 
-from __future__ import annotations
-
 import copy
 import json
 

@@ -1,7 +1,5 @@
 """`hraft doctor`, `hraft status` and the dashboard during a split brain of real nodes."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

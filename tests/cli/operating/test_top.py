@@ -1,7 +1,5 @@
 """`hraft top` adds up what the nodes have counted."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any

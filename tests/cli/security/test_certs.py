@@ -1,7 +1,5 @@
 """`hraft certs`, and the certificate options of the command."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The certificate authority of `hraft certs`: its certificates work, and only their owner can read the keys."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from unittest import TestCase

@@ -1,7 +1,5 @@
 """Commands that `hraft watch KEY -- COMMAND` runs."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import asynccontextmanager

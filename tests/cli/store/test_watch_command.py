@@ -1,7 +1,5 @@
 """`hraft watch -- COMMAND` as a service, with a real node."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

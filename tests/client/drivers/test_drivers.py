@@ -1,7 +1,5 @@
 """The same scenarios through each driver: asyncio, Twisted and blocking, against a real node."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pickle

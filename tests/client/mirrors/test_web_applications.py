@@ -1,7 +1,5 @@
 """The web applications of docs/use/settings.md, each with two real workers, through the troubles of a cluster."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What a long queue for a lock costs."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Decorated functions with real nodes: threads, Ctrl-C, and the examples of the manual."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Locks, elections and counters of the client while leaders are killed: one holder at a time, and increasing fencing tokens."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -1,7 +1,5 @@
 """Long queues, and locks with several holders."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

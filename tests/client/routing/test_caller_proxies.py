@@ -1,7 +1,5 @@
 """A proxy that says "try later"."""
 
-from __future__ import annotations
-
 import time
 from itertools import pairwise
 

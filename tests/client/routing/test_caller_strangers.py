@@ -1,7 +1,5 @@
 """Addresses that do not lead to the API: a port that requires HTTPS, or another program."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import succeed
 

@@ -1,7 +1,5 @@
 """What the clients log under "hraft"."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

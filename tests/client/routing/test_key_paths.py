@@ -1,7 +1,5 @@
 """What the test of an address costs, and responses that name another key."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from hraft.client.errors import BadResponse, LoginNeeded, OutcomeUnknown

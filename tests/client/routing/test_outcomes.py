@@ -1,7 +1,5 @@
 """What a response says about a write."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

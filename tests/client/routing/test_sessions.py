@@ -1,7 +1,5 @@
 """The order in which the writes of one client get their serials, and the outcome of a write that has waited for one."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Endpoints from the user and from nodes, including invalid ones."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 
 from hraft.client.routing.endpoints import EndpointList

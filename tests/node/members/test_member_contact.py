@@ -1,7 +1,5 @@
 """Lost and returning members are events."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """What the leader says of the other members."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.node.health import DATA_LOST

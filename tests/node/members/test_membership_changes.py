@@ -1,7 +1,5 @@
 """Removing, promoting and handing over, asked of any node: done when the answer says so, refused with the reason."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 

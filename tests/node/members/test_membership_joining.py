@@ -1,7 +1,5 @@
 """Taking nodes in: dialled back first, learner next, voter when it has caught up."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

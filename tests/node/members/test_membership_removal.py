@@ -1,7 +1,5 @@
 """A removed member is notified and permanently refuses requests. Unresponsive members are reaped."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 

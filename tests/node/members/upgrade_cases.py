@@ -1,7 +1,5 @@
 """Simulated clusters whose log was written at an earlier feature level."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

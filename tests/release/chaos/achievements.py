@@ -1,7 +1,5 @@
 """What the Python clients must have done in a chaos run. A history with few successful calls contradicts no model."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 

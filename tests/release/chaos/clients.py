@@ -3,8 +3,6 @@
 The keys change every few seconds, so each part of the history can be checked quickly, however long the run is.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import random

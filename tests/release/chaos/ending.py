@@ -1,7 +1,5 @@
 """Checks after the faults: the cluster recovers, all acknowledged writes are there, and all nodes have the same state."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Iterator, Sequence

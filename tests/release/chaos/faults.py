@@ -1,7 +1,5 @@
 """Faults as generators: each causes its fault, yields its duration in seconds, and repairs it in `finally`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from typing import TypeAlias
 

@@ -6,8 +6,6 @@ writers are printed, before and during the attack. Exit status 1: an error, inde
 All writes must succeed with the same leader, and no node may need more than 64 MiB of additional memory.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

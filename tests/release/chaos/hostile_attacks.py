@@ -4,8 +4,6 @@ The separate process does not share CPU time or file descriptors with the load. 
 process prints the state of its connections as a JSON line twice a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import resource

@@ -1,7 +1,5 @@
 """Hostile HTTP clients. Each is a coroutine that runs until it is cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -1,7 +1,5 @@
 """A cluster under attack: measures writers and memory, and checks for errors."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import time

@@ -1,7 +1,5 @@
 """Regular writers: their throughput, the longest pause, and their acknowledged writes."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

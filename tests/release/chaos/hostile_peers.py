@@ -3,8 +3,6 @@
 The attackers know the cluster id and the names of the nodes, like anyone who can read the network traffic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """Measure the memory of nodes, and record the traffic to one of them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource

@@ -1,7 +1,5 @@
 """The state of the network between the nodes, and the interface of its implementations."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 from dataclasses import dataclass

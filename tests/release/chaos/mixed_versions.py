@@ -1,7 +1,5 @@
 """Check that a cluster with mixed versions serves its clients, because a history without responses is linearizable, too."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator
 

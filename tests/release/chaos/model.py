@@ -5,8 +5,6 @@ order is only a proposal. The model executes the calls in it, and then every eve
 with the model and with real time. Each violation begins with the name of the rule that it breaks.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The network of the machine is not changed: the bridge is in a namespace as well,
 root, iproute2 and nftables.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Real `twist hraft` processes for the chaos tests."""
 
-from __future__ import annotations
-
 import glob
 import http.client
 import json

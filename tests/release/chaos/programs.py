@@ -1,7 +1,5 @@
 """A program that makes random calls with one of hraft's Python clients, and records them for the model."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

@@ -7,8 +7,6 @@ With TLS the hello is encrypted, so the proxy does not know which node a connect
 as it is, and the faults that cut single pairs of nodes are not available (`NEEDS_DIALLER`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -1,7 +1,5 @@
 """The part of a chaos run that uses the Python clients: three programs behind relays, an observer, and the model's verdict."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

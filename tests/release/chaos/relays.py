@@ -1,7 +1,5 @@
 """A TCP relay between the clients of one program and the nodes. It loses responses, and holds traffic back."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

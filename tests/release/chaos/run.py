@@ -1,7 +1,5 @@
 """Run a cluster with clients and random faults, and check the results."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import time

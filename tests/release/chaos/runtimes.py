@@ -1,7 +1,5 @@
 """Runs one piece of `async` test code with each of the three clients, in threads beside the chaos run's main thread."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -1,7 +1,5 @@
 """TLS and authentication for a run: mutual TLS with its own authority, and a user for all requests."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

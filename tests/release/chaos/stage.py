@@ -1,7 +1,5 @@
 """The cluster as faults see it: the nodes, which of them have a fault, and the state of the network."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator

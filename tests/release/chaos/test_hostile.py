@@ -1,7 +1,5 @@
 """Slow and hostile clients and peers: other clients are served, the leader stays, and memory is bounded."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The order of faults in a chaos run, with a simulated clock and without nodes."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Targets for authentication and access: the user file, and the headers Authorization, Host and Origin."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 from twisted.internet.defer import Deferred, maybeDeferred, succeed

@@ -1,7 +1,5 @@
 """Targets for the client: endpoints and responses. They find all types of responses in the module of the client."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

@@ -3,8 +3,6 @@
 Random changes rarely pass the checksums, so each input is also used with corrected checksums.
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from zlib import crc32

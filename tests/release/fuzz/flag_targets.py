@@ -1,7 +1,5 @@
 """Targets for feature flags: the files of `hraft import --flags`, and the stored values that the provider loads."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Targets for the history of keys: snapshots with journals, and the parameters of /v1/history."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from typing import Any
 from urllib.parse import parse_qsl, urlencode

@@ -1,7 +1,5 @@
 """Targets for the fields of handshakes and of forwarded reads on which a leader bases its decisions."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import product
 from types import SimpleNamespace

@@ -4,8 +4,6 @@ Edits change bytes and words (strings in quotes, numbers, names, brackets), so m
 addresses, with errors on a deeper level.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from random import Random

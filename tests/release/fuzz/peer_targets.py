@@ -1,7 +1,5 @@
 """Targets for the Raft port: AMP boxes, the arguments of all commands, and complete connections on both sides."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from random import Random

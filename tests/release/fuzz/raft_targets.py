@@ -1,7 +1,5 @@
 """The target for the Raft core: decoded messages from peers for one node in different situations."""
 
-from __future__ import annotations
-
 from random import Random
 
 from hraft.errors import BadMessage

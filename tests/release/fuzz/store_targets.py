@@ -3,8 +3,6 @@
 They find all types of commands and results automatically.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random

@@ -1,7 +1,5 @@
 """All fuzz targets, in one table."""
 
-from __future__ import annotations
-
 from tests.release.fuzz import (
     access_targets,
     client_targets,

@@ -1,7 +1,5 @@
 """A fuzz target, and the report of an error."""
 
-from __future__ import annotations
-
 import resource
 import sys
 import time

@@ -1,7 +1,5 @@
 """/v1/openapi.json describes /v1 and the health checks, and the responses conform to it."""
 
-from __future__ import annotations
-
 import re
 from io import BytesIO
 from typing import Any

@@ -1,7 +1,5 @@
 """Run each fuzz target briefly, and check that it detects a mutation. `python -m tests.release.fuzz` runs longer."""
 
-from __future__ import annotations
-
 import gc
 import re
 import tracemalloc

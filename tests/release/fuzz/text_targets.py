@@ -1,7 +1,5 @@
 """Targets for the input of operators: addresses, endpoint strings and the command line."""
 
-from __future__ import annotations
-
 import io
 from contextlib import redirect_stderr, redirect_stdout
 from typing import Any

@@ -1,7 +1,5 @@
 """The target for a leader that sends a snapshot: the responses with which a follower chooses the next chunk."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from hraft.errors import BadMessage

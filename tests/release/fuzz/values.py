@@ -1,7 +1,5 @@
 """Create values of a type from its annotations, so that new types of commands and messages are covered automatically."""
 
-from __future__ import annotations
-
 import dataclasses
 import types
 import typing

@@ -3,8 +3,6 @@
 They find all routes in the routing table.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 from typing import Any

@@ -4,8 +4,6 @@ Arguments, variables, the user, mounts and probes come from the manifest. A host
 Names, endpoints, Secrets and readiness change as late as in a real Kubernetes. Needs root and iproute2.
 """
 
-from __future__ import annotations
-
 import compileall
 import http.client
 import itertools

@@ -3,8 +3,6 @@
 Needs `patroni` on the PATH and PostgreSQL. PostgreSQL refuses to run as root, so root runs both as the user `postgres`.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -7,8 +7,6 @@ A bug is found if a check of the simulator fails in a run that passes without th
 count. The exit status is 1 unless all bugs are found.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Sequence

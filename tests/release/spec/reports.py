@@ -1,7 +1,5 @@
 """Puts a rejected line of a recorded run into words."""
 
-from __future__ import annotations
-
 from tests.release.spec.recorder import Recorder
 from tests.release.spec.tlc import literal
 

@@ -1,7 +1,5 @@
 """Nodes that are started with --bootstrap-expect form one cluster, and never two."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Iterator
 from dataclasses import dataclass, replace

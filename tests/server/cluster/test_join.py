@@ -1,7 +1,5 @@
 """How a member keeps its address in the configuration up to date."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed

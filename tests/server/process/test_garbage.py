@@ -1,7 +1,5 @@
 """A node with many clients collects only young objects, unless its memory grows."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Iterator

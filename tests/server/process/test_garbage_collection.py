@@ -1,7 +1,5 @@
 """The collections that really happen in the process of a node with many clients."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The file of the log: a full disk or pipe neither blocks nor stops the node."""
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -1,7 +1,5 @@
 """The log for operators, systemd and log collectors."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

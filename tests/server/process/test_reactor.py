@@ -1,7 +1,5 @@
 """The direct way of events, on a real epoll reactor. After a failure with a new Twisted, adapt `hraft.server.process.reactor`."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from typing import Any

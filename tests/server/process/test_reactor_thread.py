@@ -1,7 +1,5 @@
 """Calls of an embedded node from other threads. Each program has its own process, because it runs its own reactors."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from textwrap import dedent

@@ -1,7 +1,5 @@
 """The process of a node: its end, its memory, its open files and its reactor."""
 
-from __future__ import annotations
-
 import gc
 import platform
 import subprocess

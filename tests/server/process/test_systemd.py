@@ -1,7 +1,5 @@
 """Notifications to systemd."""
 
-from __future__ import annotations
-
 import os
 import socket
 import tempfile

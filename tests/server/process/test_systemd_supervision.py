@@ -1,7 +1,5 @@
 """Nodes under systemd. The test implements socket activation and the notification protocol."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

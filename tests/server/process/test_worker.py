@@ -1,7 +1,5 @@
 """The worker thread returns results in order, and never keeps a process from ending."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -3,8 +3,6 @@
 It detects syncs, opened, renamed and removed files, directory listings, name resolution and sleep.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

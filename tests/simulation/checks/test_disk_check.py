@@ -1,7 +1,5 @@
 """Storage that loses a save or accepts damaged files must be detected."""
 
-from __future__ import annotations
-
 from random import Random
 from unittest import TestCase
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """The check of a state machine's `restored` at the end of a test with `hraft_cluster`."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

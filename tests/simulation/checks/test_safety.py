@@ -1,7 +1,5 @@
 """Each safety check must detect the error that it is for."""
 
-from __future__ import annotations
-
 from unittest import TestCase
 from unittest.mock import patch
 

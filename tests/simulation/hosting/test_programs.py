@@ -1,7 +1,5 @@
 """`Cluster.client`, `Cluster.run` and `Cluster.disconnect`: the programs of users in a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The simulated disk must lose whatever a real disk may lose."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 from unittest import TestCase

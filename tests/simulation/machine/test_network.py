@@ -1,7 +1,5 @@
 """The simulated network."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The engine of the simulator, without the checks."""
 
-from __future__ import annotations
-
 from unittest import TestCase, mock
 
 import pytest

@@ -1,7 +1,5 @@
 """The matrix of the judge: driver, subject and story."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The drivers, behind one interface. A story is a coroutine; with the blocking driver, it is never suspended."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

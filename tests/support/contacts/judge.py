@@ -1,7 +1,5 @@
 """Starts a node and the programs that play the cases, and reads their logs."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Files, pipes and sockets of the program, with the numbers that the client's connections have had."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress

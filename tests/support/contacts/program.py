@@ -4,8 +4,6 @@ The argument is a file with a plan from `judge`. Each case writes a log. The out
 null for a case that did not end.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import gc
 import json

@@ -1,7 +1,5 @@
 """What a story has around it: a host, another client as a witness, and a view of the process."""
 
-from __future__ import annotations
-
 import gc
 import http.client
 import json

@@ -4,8 +4,6 @@ A coroutine function gets a client that has made a call. Afterwards, that client
 A plain function runs its own event loops. In each case, the program must end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

@@ -1,7 +1,5 @@
 """The objects of the client, behind one interface. A subject keeps no reference to its object, so that stories can drop it."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

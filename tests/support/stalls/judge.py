@@ -1,7 +1,5 @@
 """Runs a row of the table at two sizes, and says what is wrong with the growth of its work."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A real node with all of its doors on the counting reactor, and clients that cost nothing."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -4,8 +4,6 @@ The unit of work is a *step*: a line or a call of Python, in hraft or a library.
 steps. The work of the tests themselves, of the simulated network and of other threads is free.
 """
 
-from __future__ import annotations
-
 import gc
 import heapq
 import math

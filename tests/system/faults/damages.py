@@ -1,7 +1,5 @@
 """Damage files of a stopped node (zeroes, junk, truncation, bit flips) and check how the node starts with them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ unsynced changes:
     some    each write may be kept or lost, in any order, complete or torn; so may each change of a name
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -1,7 +1,5 @@
 """File systems for tests: a small one, and one that can lose its power. Both are unmounted at the end of `with`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

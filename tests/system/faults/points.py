@@ -3,8 +3,6 @@
 Tests use a few of these points, and the sweep uses all of them.
 """
 
-from __future__ import annotations
-
 import signal
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Repeated power failures of a whole cluster under load, on a disk that loses unsynced data."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from contextlib import closing

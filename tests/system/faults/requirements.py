@@ -3,8 +3,6 @@
 Each requirement is tried out: strace may be installed while ptrace is forbidden, and root may lack the permission to mount.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import shutil

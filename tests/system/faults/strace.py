@@ -3,8 +3,6 @@
 `when` selects the calls of each thread, counted from the start of strace. A node writes its log in a single thread.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

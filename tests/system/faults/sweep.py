@@ -8,8 +8,6 @@
 Prints one line per point and the total. Stops at the first failure, and prints the directory of the nodes.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Damaged files of a stopped node in a running cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.processes import ProcessCluster, wait_until

@@ -1,7 +1,5 @@
 """The order of writes, syncs and renames, as recorded from the kernel."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

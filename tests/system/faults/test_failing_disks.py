@@ -1,7 +1,5 @@
 """Real nodes whose disk fails, or whose process is killed, during a system call."""
 
-from __future__ import annotations
-
 import http.client
 import signal
 

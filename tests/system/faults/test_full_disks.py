@@ -1,7 +1,5 @@
 """Real nodes on a tmpfs that another program fills."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path

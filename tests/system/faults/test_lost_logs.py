@@ -1,7 +1,5 @@
 """Real nodes whose operator deletes a damaged log, moves a directory, or puts back an earlier one."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Afterwards the node has all that it acknowledged, or it refuses to start. A runn
 tools agree with the node. The nodes have real directories, and a simulated clock, network and threads.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Power failures of all nodes at once, on a file system that loses unsynced data."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

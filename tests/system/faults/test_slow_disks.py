@@ -1,7 +1,5 @@
 """Real nodes whose fdatasync is delayed by strace."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """What one request costs the operating system, counted and not timed."""
 
-from __future__ import annotations
-
 import http.client
 import re
 from collections import Counter

@@ -3,8 +3,6 @@
 Every key is written only once, so each value can be checked later.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import threading

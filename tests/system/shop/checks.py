@@ -1,7 +1,5 @@
 """What must be true of the shop after each step of its life."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """The load on the shop: a thread that sends each order to both instances at once, and records their responses."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

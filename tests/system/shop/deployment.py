@@ -1,7 +1,5 @@
 """Run examples/shop as the deployment guide describes: three nodes with TLS and users, and two instances with a limited user."""
 
-from __future__ import annotations
-
 import http.client
 import shlex
 import shutil

@@ -3,8 +3,6 @@
 Each step begins with the state that the earlier steps have left, because the test looks for faults between features.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """`hraft lock` and `hraft once` from a crontab work at every moment of a rolling upgrade, whichever release they are from."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Data of earlier releases opens, whole."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Each command of the log does the same in every release: nodes apply old logs again, and members may run different releases."""
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from importlib.machinery import BuiltinImporter, FrozenImporter, PathFinder

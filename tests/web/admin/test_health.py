@@ -1,7 +1,5 @@
 """/livez and /readyz for orchestrators and load balancers, also before a node has a cluster; and alarms over HTTP."""
 
-from __future__ import annotations
-
 import gc
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """/metrics: what Prometheus reads is right, described, named as its rules say, and costs the same however large the store is."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

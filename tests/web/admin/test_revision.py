@@ -1,7 +1,5 @@
 """POST /v1/revision."""
 
-from __future__ import annotations
-
 from hraft.kv.commands import Set
 from tests.support.web_doubles import WireTestCase
 

@@ -1,7 +1,5 @@
 """`GET /v1/requests`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The dashboard's files and its stream: what a browser is given, and how the stream tells, waits and ends."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The history of keys and folders on the dashboard, in a real browser."""
 
-from __future__ import annotations
-
 import base64
 import json
 import subprocess

@@ -3,8 +3,6 @@
 Screenshots are stored in tests/.output.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """GET /v1/browse: folders, keys and the beginning of values, in pages."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 from urllib.parse import quote

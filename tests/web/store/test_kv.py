@@ -1,7 +1,5 @@
 """/v1/kv/{key}: reading and writing one key, by every row of docs/reference/http-api.md and each of its refusals."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

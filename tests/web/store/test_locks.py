@@ -1,7 +1,5 @@
 """GET /v1/locks: who holds which lock."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Text that is not ASCII, in each format of GET /v1/watch."""
 
-from __future__ import annotations
-
 from hraft.http.problems import retry_later
 from hraft.web.store.watch_messages import JsonWatch, StreamFormat
 from tests.support.watch_doubles import delete, messages, put

@@ -3,8 +3,6 @@
 `History` has its own replica of the store, and applies each command as soon as the first node applies it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 

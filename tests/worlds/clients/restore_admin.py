@@ -1,7 +1,5 @@
 """An admin who restores a backup into the running cluster, with the plan and the steps of `hraft restore`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import ExitStack, closing

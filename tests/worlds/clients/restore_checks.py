@@ -11,8 +11,6 @@
 The other checks of a run stay in force. They cover what the clients see: reads, mirrors, locks, waiters and jobs.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple

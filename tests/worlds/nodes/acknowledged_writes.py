@@ -8,8 +8,6 @@ Every write has a unique encoding, so each committed command of a client can be 
   execution.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any

@@ -5,8 +5,6 @@ uses. The function starts one fault, which ends by itself unless it is a lasting
 `FaultInjector` calls these functions repeatedly at random times, and ends all remaining faults at the end of the run.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Mapping
 from contextlib import suppress

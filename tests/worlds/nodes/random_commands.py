@@ -4,8 +4,6 @@ Both the simulator and the tests of the store use this generator. `test_random_c
 something that is never generated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import get_args

@@ -1,7 +1,5 @@
 """Generates the commands of restores into the running cluster, with random contents."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -1,7 +1,5 @@
 """Checks of the invariants that the key-value store must satisfy after every command."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from hraft.kv.deadlines import NOT_STARTED

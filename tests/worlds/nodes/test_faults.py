@@ -1,7 +1,5 @@
 """Faults leave the state that they are meant to test."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraft.simulation.checks.checked_world import CheckedWorld

@@ -1,7 +1,5 @@
 """A wrong history must be detected at the end of a run."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest import TestCase

@@ -1,7 +1,5 @@
 """Wrong watches and leases must be detected."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest import TestCase

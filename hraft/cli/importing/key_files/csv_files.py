@@ -1,7 +1,5 @@
 """Reads and writes CSV files with the columns `key` and `value`, in a form that survives editing in a spreadsheet."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

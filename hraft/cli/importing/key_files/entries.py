@@ -1,7 +1,5 @@
 """What the readers and writers of all formats have in common."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from hraft.cli.printing import quoted

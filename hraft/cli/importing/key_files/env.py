@@ -3,8 +3,6 @@
 The format has no standard: shells, python-dotenv, systemd and Compose treat quotes, backslashes and dollar signs differently.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -8,8 +8,6 @@ In YAML, an unquoted `yes`, `no`, `on` or `off` is a string inside an object, a 
 it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import date, time

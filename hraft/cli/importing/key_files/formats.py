@@ -3,8 +3,6 @@
 Files come from editors and spreadsheets, so they can have a byte order mark, UTF-16 and any line ends.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from importlib.util import find_spec

@@ -4,8 +4,6 @@ Within a nested table, some names cannot be part of a key, such as "/shop/". Ent
 JSON object, in the key of that table.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Mapping

@@ -7,8 +7,6 @@ These exports contain complete keys, so `--prefix` would double their prefix. If
 refuses the file and prints a `jq` command that removes the prefix. It also refuses etcdctl output that `--limit` has cut short.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

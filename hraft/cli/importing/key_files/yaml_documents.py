@@ -10,8 +10,6 @@ written as two `\\u` escapes. It also refuses aliases that would expand to more 
 characters.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ A mirror reads separate keys in byte order, or in the order of JSON that is alre
 table as JSON.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from hraft.client.mirrors.settings.documents import Document

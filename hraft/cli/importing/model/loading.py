@@ -1,7 +1,5 @@
 """Loads an application's settings class for `hraft import --model`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

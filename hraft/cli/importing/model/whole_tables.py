@@ -4,8 +4,6 @@ A table is stored whole if its field is an `OrderedDict`, if the field gives its
 another value from separate keys, for example because a validator depends on the order.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterator, Mapping

@@ -3,8 +3,6 @@
 While a node uses the directory, the contents of its files are not checked, because they keep changing.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ The nodes cannot tell whether the operator has stopped the other cluster on purp
 So the data directories of the other cluster may have the only copy of acknowledged writes, and no advice may lead to their loss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

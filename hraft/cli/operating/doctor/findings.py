@@ -1,7 +1,5 @@
 """`Finding`: the result of one check of `hraft doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """Decides which keys `hraft undo` may put back, so that it overwrites only the changes that the user has named."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Collection
 from typing import Final, NamedTuple, TypeAlias

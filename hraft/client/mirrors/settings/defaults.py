@@ -1,7 +1,5 @@
 """Finds the arguments of a default instance, so that a key can override one of its fields and leave the others alone."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hraft.client.mirrors.settings.libraries import Arguments, convert, is_same, put

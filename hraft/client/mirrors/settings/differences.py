@@ -1,7 +1,5 @@
 """Compares two instances of a settings model, to find out whether a key has an effect."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Mapping
 from contextlib import suppress

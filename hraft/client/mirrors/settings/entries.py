@@ -1,7 +1,5 @@
 """Groups the keys of one folder by the field or the mapping entry that they set."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -5,8 +5,6 @@ would then end every process of a service. But a signal handler may also call `s
 exit must end the program.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 from threading import current_thread, main_thread

@@ -1,7 +1,5 @@
 """Unions of models: finds the member that the keys are meant for, and the keys that pydantic's choice would drop."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Union
 

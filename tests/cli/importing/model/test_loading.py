@@ -7,7 +7,6 @@ import pytest
 from tests.cli.store.import_doubles import Node
 
 PROGRAM = """
-from __future__ import annotations
 from dataclasses import dataclass
 from decimal import Decimal
 import hraft

@@ -1,7 +1,5 @@
 """A user prunes the wrong prefix. The commands of docs/use/history.md find out who did it, and bring the keys back."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys
