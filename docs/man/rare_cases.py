@@ -13,6 +13,9 @@ MARK = "The rest of this text is for users, and appears in docs/reference/rare-c
 SECTIONS = {
     "Settings": "client/mirrors/settings/__init__.py",
     "A command after hraft is killed": "cli/locking/guard.py",
+    "The HTTP API": "web/api.py",
+    "Leases and keys that expire": "web/store/leases.py",
+    "Very high revisions": "web/admin/revision.py",
     "The etcd API": "etcd/__init__.py",
     "Different states in your own state machine": "node/corruption_check.py",
 }

@@ -45,7 +45,8 @@ def read_certificate_file(where: str, path: str) -> str:
     """Return the text of a PEM file with at least one certificate."""
     text = _read_pem(where, path)
     if other_form := re.search("BEGIN (TRUSTED|X509) CERTIFICATE", text):
-        raise CertificateUnusable(f"{where}: it has the line {other_form[0]}; convert that certificate with `openssl x509`")
+        way_out = "convert that certificate with `openssl x509`, which reads only the first certificate of a file"
+        raise CertificateUnusable(f"{where}: it has the line {other_form[0]}; {way_out}")
     if _BEGIN_CERTIFICATE not in text:
         raise CertificateUnusable(f"{where}: it contains no PEM certificate ({_BEGIN_CERTIFICATE})")
     if text.count(_BEGIN_CERTIFICATE) != text.count("-----END CERTIFICATE-----"):

@@ -2,8 +2,12 @@
 
 When keys are copied from another store, this lets the revision continue above that store's revision.
 
-A restore derives the next revision from the clock (see `hraft.cli.backup.new_numbers`). A revision of about 2**47
-or more is ahead of the clock, so a restored cluster can reuse revisions in two cases:
+`hraft.cli.backup.new_numbers` explains how a restore chooses its revision.
+
+The rest of this text is for users, and appears in docs/reference/rare-cases.md.
+
+A restore derives the next revision from the clock. If you raise the revision with `/v1/revision` to about `2**47` or more, it is
+ahead of the clock, so a restored cluster can reuse revisions in two cases:
 
 - The revision was raised after the backup was made. The restored cluster then starts below the revisions of the old cluster.
 - Two different backups are restored, one after the other. In rare cases, the second restored cluster starts below a revision that
