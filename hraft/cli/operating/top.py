@@ -34,7 +34,10 @@ def top(session: Session, seconds: int, count: int | None, rows_count: int) -> N
     The duration of a request includes waiting for the disks and for other nodes. Watches are not counted. If authentication is
     on, the command requires the admin role.
     """
+    # A node responds only after it has counted for that long.
     session.silence_seconds += seconds
+    session.node_timeout_seconds += seconds
+    session.timeout_seconds += seconds
     session.run(lambda client: _watch(client, session, seconds, count, rows_count))
 
 

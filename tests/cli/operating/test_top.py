@@ -1,8 +1,12 @@
 """`hraft top` adds up what the nodes have counted."""
 
 import json
+import subprocess
+import sys
 from types import SimpleNamespace
 from typing import Any
+
+import pytest
 
 from hraft.client.errors import Unavailable
 from tests.cli.cli_doubles import DoubleCaller, run
@@ -61,3 +65,10 @@ def test_through_a_load_balancer() -> None:
     result, out = run(Hidden(), "top", "--count", "1")
     assert (0, "hraft: counted on 1 node; this command cannot reach n1, n2, n3\n") == (result.exit_code, result.stderr)
     assert out.startswith("client\tada")
+
+
+@pytest.mark.edge
+def test_the_time_for_counting_is_not_part_of_the_timeout(hraft_node) -> None:
+    words = [sys.executable, "-m", "hraft", "-e", hraft_node.url, "--timeout", "3", "top", "--seconds", "4", "--count", "1"]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=120)
+    assert 0 == done.returncode, done.stderr
