@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 
 from hraft.cli.backup.restore_plan import RestoreOptions, RestorePlan
 from hraft.cli.backup.store_copy import Copy, read_copy
+from hraft.cli.operating.doctor import node_reports
 from hraft.cli.operating.doctor.node_reports import by_cluster, collect_node_reports
 from hraft.client.client import Client
 from hraft.client.drivers.twisted import TwistedDriver, pooled_http_client
@@ -247,7 +248,12 @@ def test_a_node_joins_while_a_member_reports_the_former_fingerprint(machines, la
     assert 0 in machines.serving()
 
 
-def test_doctor_sees_one_cluster_and_the_claims_of_all_members(machines, lagging_member):
+def test_doctor_sees_one_cluster_and_the_claims_of_all_members(machines, lagging_member, monkeypatch):
+    def in_turn(requests):
+        """Replace the doctor's threads, which can't wait for the simulated network."""
+        return [machines.wait_for(Deferred.fromCoroutine(request), 3.0) for request in requests]
+
+    monkeypatch.setattr(node_reports, "in_parallel", in_turn)
     client = machines.client(COPY)
     collecting = collect_node_reports(client, client._caller, f"{host_of(3)}:{HTTP_PORT}", machines.network.seconds)
     reports = machines.wait_for(Deferred.fromCoroutine(collecting), 3.0)
