@@ -1,13 +1,21 @@
 """Downloads a backup from a running cluster, and verifies it."""
 
 import os
+from collections.abc import Callable
+from contextlib import closing, suppress
+from io import BufferedReader, FileIO
+from itertools import islice, pairwise
+from typing import Any
 
-from hraft.cli.backup.snapshot_files import has_store
-from hraft.cli.backup.store_copy import Copy, read_copy
+from hraft.cli.backup.snapshot_files import has_store, opened
+from hraft.cli.backup.store_copy import Copy, decode_store, read_copy
 from hraft.cli.session import Session, is_without_leader
 from hraft.client.client import Client
+from hraft.client.drivers.blocking import run
 from hraft.client.drivers.interface import NoResponse
 from hraft.client.errors import Unavailable
+from hraft.client.snapshot_download import SnapshotDownload
+from hraft.errors import FormatUnknown, LogCorrupted
 from hraft.raft.types import Snapshot
 from hraft.storage.backup import BackupFile
 from hraft.storage.files import DirectorySyncUnsupported, LocalFileSystem, sync_directory
@@ -20,9 +28,10 @@ def download_backup(session: Session, path: str) -> tuple[Snapshot, int, Copy | 
     """
     writing = BackupFile(LocalFileSystem(), path, is_shared=True)
 
-    async def body(client: Client) -> None:
+    async def body(client: Client) -> Copy | None:
         try:
-            await client.snapshot(writing.append)
+            with closing(await client._begin_snapshot()) as download:
+                return _save_and_decode(download, writing)
         except Unavailable as error:
             # Check separately whether the cluster has no leader. The error does not show this, because the client times out
             # before the node stops waiting for a leader and rejects the request.
@@ -36,12 +45,48 @@ def download_backup(session: Session, path: str) -> tuple[Snapshot, int, Copy | 
             raise
 
     try:
-        session.run(body)
-        copy = read_copy(writing.temporary) if has_store(writing.temporary) else None
+        copy = session.run(body)
+        if copy is None and has_store(writing.temporary):
+            copy = read_copy(writing.temporary)  # The complete file shows why the store is invalid, and this raises that error.
         return writing.complete(), writing.size_bytes, copy
     except BaseException:
         writing.abort()
         raise
+
+
+def _save_and_decode(download: SnapshotDownload, writing: BackupFile) -> Copy | None:
+    """Save the whole download, and return its store. Return None if it is invalid, or has the state of an application.
+
+    The first lines are decoded while the node encodes the later ones.
+    """
+
+    def save_part() -> bool:
+        part = run(download.read())
+        writing.append(part)
+        return bool(part)
+
+    with suppress(LogCorrupted, FormatUnknown), BufferedReader(_GrowingFile(writing.temporary, save_part)) as file:
+        # The first and the last line are the header and the footer of the file.
+        decoded = decode_store(line for line, _ in pairwise(islice(file, 1, None)))
+        with opened(writing.temporary) as (_, layout):
+            return Copy(layout.cluster_id, layout.snapshot.index, *decoded)
+    while save_part():
+        pass
+    return None
+
+
+class _GrowingFile(FileIO):
+    """A file that only ends when `grow()` can append nothing more, and returns False."""
+
+    def __init__(self, path: str, grow: Callable[[], bool]) -> None:
+        super().__init__(path)
+        self._grow = grow
+
+    def readinto(self, buffer: Any, /) -> int:
+        while not (count := super().readinto(buffer)):
+            if not self._grow():
+                return 0
+        return count
 
 
 def sync_name(session: Session, file: str) -> None:

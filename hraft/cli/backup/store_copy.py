@@ -1,5 +1,6 @@
 """`Copy`: the contents of a backup in memory."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain, islice
 
@@ -32,7 +33,12 @@ class Copy:
 def read_copy(path: str) -> Copy:
     """Read and verify a backup of the key-value store. Raises LogCorrupted and FormatUnknown."""
     with store_lines(path) as (layout, lines):
-        header = list(islice(lines, 1))
-        store = KeyValueStore().restored(chain(header, lines))
+        return Copy(layout.cluster_id, layout.snapshot.index, *decode_store(lines))
+
+
+def decode_store(lines: Iterator[bytes]) -> tuple[KeyValueStore, int | None]:
+    """Return the store in the lines of a backup, and the Unix time of the backup. Raises LogCorrupted."""
+    header = list(islice(lines, 1))
+    store = KeyValueStore().restored(chain(header, lines))
     store.use_feature_level(SUPPORTED_LEVEL)
-    return Copy(layout.cluster_id, layout.snapshot.index, store, backup_time_seconds(header))
+    return store, backup_time_seconds(header)
