@@ -21,6 +21,7 @@ from twisted.internet import defer, reactor, tcp
 from twisted.internet.task import deferLater
 
 from hraft import AsyncioClient, BlockingClient, Closed, LockLost, LockTimeout, OutcomeUnknown, TwistedClient
+from hraft.client.calls import ScopedCalls
 from hraft.client.drivers import blocking, network_errors
 from hraft.client.drivers.interface import OWN_CONNECTION, HttpRequest, NoResponse, NotSent, ResponseLost
 from hraft.client.drivers.uwsgi import forbidding_threads
@@ -242,22 +243,23 @@ async def test_close_ends_a_call(hraft_node, kind, stall, is_chosen):
 @PHASES
 @KINDS
 @pytest.mark.parametrize(
-    ("is_chosen", "end", "error"),
+    ("has_ticket", "is_chosen", "end", "error"),
     [
-        (is_grant, "close", Closed),
-        (is_grant, "release", LockLost),
-        (is_join, "close", Closed),
-        (is_join, "release", LockLost),
-        (is_join, "lose", LockLost),
-        (is_watch, "close", Closed),
-        (is_watch, "release", LockLost),
-        (is_watch, "lose", LockLost),
-        (is_watch, "timeout", LockTimeout),
+        # Without a ticket, the client gets its lease first, and then joins the queue.
+        (False, is_grant, "close", Closed),
+        (False, is_grant, "release", LockLost),
+        (False, is_join, "lose", LockLost),
+        (True, is_join, "close", Closed),
+        (True, is_join, "release", LockLost),
+        (True, is_watch, "close", Closed),
+        (True, is_watch, "release", LockLost),
+        (True, is_watch, "lose", LockLost),
+        (True, is_watch, "timeout", LockTimeout),
     ],
 )
 @pytest.mark.usefixtures("can_wake_the_driver")
 @pytest_twisted.ensureDeferred
-async def test_each_end_of_a_wait_for_a_lock(hraft_node, kind, stall, is_chosen, end, error, monkeypatch):
+async def test_each_end_of_a_wait_for_a_lock(hraft_node, kind, stall, has_ticket, is_chosen, end, error, monkeypatch):
     async def program(client, driver):
         async def lose():
             lock._contender.acquisition.lease.lose()
@@ -271,6 +273,7 @@ async def test_each_end_of_a_wait_for_a_lock(hraft_node, kind, stall, is_chosen,
 
         expired, time_out_really = driver.latch(), acquisition._time_out
         monkeypatch.setattr(acquisition, "_time_out", time_out)
+        monkeypatch.setattr(ScopedCalls, "has_sessions", has_ticket)
         await client.lock("a", ttl_seconds=3600).acquire()
         lock = client.lock("a", ttl_seconds=3600)
         stall.divert(driver, is_chosen)
