@@ -13,6 +13,7 @@ import pytest
 
 from hraft import BlockingClient, Increment, InvalidSettings, Unavailable
 from hraft.client.drivers import blocking as blocking_driver
+from hraft.client.mirrors.synchronizer import Synchronizer
 from tests.support import real_node
 from tests.support.processes import wait_until
 
@@ -38,6 +39,25 @@ def test_an_async_view_is_the_first_reader(client):
     client.put("view/first", "1")
     with ThreadPoolExecutor(1) as thread:
         assert 1 == thread.submit(lambda: asyncio.run(view())).result()
+
+
+def test_the_first_read_fetches_a_write_that_the_watch_has_not_delivered(client, monkeypatch):
+    monkeypatch.setattr(Synchronizer, "_apply", lambda *_: None)
+    mirror = client.mirror("loaded/")
+    blocking_driver.run(mirror._slot.synchronizer.attempted.wait(60))
+    client.put("loaded/a", "1")
+    assert "1" == mirror["a"].text
+
+
+def test_the_first_read_does_not_repeat_a_load_that_began_after_it(client, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(Synchronizer, "start", lambda *_: None)  # The first read starts the thread instead.
+        mirror = client.mirror("unloaded/")
+    syncs = []
+    monkeypatch.setattr("hraft.client.blocking_handles.mirrors._sync", lambda *arguments: syncs.append(arguments))
+    client.put("unloaded/a", "1")
+    assert "1" == mirror["a"].text
+    assert [] == syncs
 
 
 def test_nobody_reads(client):
