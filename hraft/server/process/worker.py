@@ -36,6 +36,7 @@ def other_threads_seconds() -> float:
 def throttled[T](
     items: Iterable[T],
     seconds: Callable[[], float] = time.perf_counter,
+    own_seconds: Callable[[], float] = time.thread_time,
     others_seconds: Callable[[], float] = other_threads_seconds,
     rest: Callable[[float], object] = time.sleep,
 ) -> Iterator[T]:
@@ -46,22 +47,23 @@ def throttled[T](
     bursts, with a short pause after each. If another thread has used CPU time in the meantime, a longer rest follows. On an idle
     node, the work runs at almost full speed.
 
-    Time spent waiting for the GIL counts as rest. After a long wait, the next rests are shorter, so that the background work
-    still gets its share of the CPU.
+    Time spent waiting counts as rest, whether for the GIL, for the disk, or for a client that downloads a backup. After a long
+    wait, the next rests are shorter, so that the background work still gets its share of the CPU.
 
-    `others_seconds()` returns the CPU time of all other threads, and `rest(seconds)` releases the GIL for that long.
+    `own_seconds()` and `others_seconds()` return the CPU time of this thread and of all others. `rest(seconds)` releases the GIL
+    for that long.
     """
     if not isinstance(current_thread(), BackgroundThread):
         yield from items
         return
-    began, others_began = seconds(), others_seconds()
+    began, own_began, others_began = seconds(), own_seconds(), others_seconds()
     rest_until = began
     for item in items:
         yield item
         ended = seconds()
-        burst_seconds = ended - began
-        if burst_seconds < BACKGROUND_BURST_SECONDS:
+        if ended - began < BACKGROUND_BURST_SECONDS:
             continue
+        burst_seconds = own_seconds() - own_began
         # Pause just long enough for a thread that is waiting for the GIL to wake up and take it.
         rest(BACKGROUND_PAUSE_SECONDS)
         if others_seconds() - others_began >= BACKGROUND_OTHERS_SECONDS:
@@ -71,7 +73,7 @@ def throttled[T](
                 rest(rest_seconds)
         else:
             rest_until = seconds()
-        began, others_began = seconds(), others_seconds()
+        began, own_began, others_began = seconds(), own_seconds(), others_seconds()
 
 
 class WorkerThread:

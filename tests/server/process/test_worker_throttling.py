@@ -19,13 +19,20 @@ BURSTS_COUNT = 100
 
 
 class Clocks:
-    """The time, the CPU time of other threads, and the rests that were taken."""
+    """The time, the CPU time of the background thread and of the others, and the rests that were taken."""
 
     def __init__(self, are_others_busy: bool, gil_seconds: float) -> None:
-        self.seconds = self.others_seconds = 0.0
+        self.seconds = self.own_seconds = self.others_seconds = 0.0
         self.rests: list[float] = []
         self._are_others_busy = are_others_busy
         self._gil_seconds = gil_seconds
+
+    def throttled(self, items):
+        return throttled(items, lambda: self.seconds, lambda: self.own_seconds, lambda: self.others_seconds, self.rest)
+
+    def compute(self, seconds):
+        self.seconds += seconds
+        self.own_seconds += seconds
 
     def rest(self, seconds: float) -> None:
         seconds += self._gil_seconds
@@ -51,8 +58,8 @@ def work(
     found = []
 
     def consume() -> None:
-        for item in throttled(items, lambda: clocks.seconds, lambda: clocks.others_seconds, clocks.rest):
-            clocks.seconds += item_seconds
+        for item in clocks.throttled(items):
+            clocks.compute(item_seconds)
             found.append(item)
 
     worker = thread(target=consume)
@@ -81,8 +88,8 @@ def test_single_request_does_not_compete_with_background_work() -> None:
     clocks = Clocks(are_others_busy=False, gil_seconds=0.0)
 
     def consume() -> None:
-        for number in throttled(range(100), lambda: clocks.seconds, lambda: clocks.others_seconds, clocks.rest):
-            clocks.seconds += BACKGROUND_BURST_SECONDS
+        for number in clocks.throttled(range(100)):
+            clocks.compute(BACKGROUND_BURST_SECONDS)
             if number % 4 == 0:
                 clocks.others_seconds += BACKGROUND_BURST_SECONDS
 
@@ -90,6 +97,22 @@ def test_single_request_does_not_compete_with_background_work() -> None:
     worker.start()
     worker.join()
     assert len([rest for rest in clocks.rests if rest > BACKGROUND_PAUSE_SECONDS]) == 25
+
+
+def test_waiting_for_the_consumer_is_no_work() -> None:
+    """A backup waits after each part until the reactor thread has sent it."""
+    clocks = Clocks(are_others_busy=False, gil_seconds=0.0)
+
+    def consume() -> None:
+        for _ in clocks.throttled(range(10)):
+            clocks.compute(BACKGROUND_BURST_SECONDS)
+            clocks.others_seconds += BACKGROUND_BURST_SECONDS
+            clocks.seconds += 2 * BACKGROUND_REST_RATIO * BACKGROUND_BURST_SECONDS
+
+    worker = BackgroundThread(target=consume)
+    worker.start()
+    worker.join()
+    assert clocks.rests == [BACKGROUND_PAUSE_SECONDS] * 10
 
 
 def test_background_work_does_not_pause_while_the_reactor_is_idle() -> None:
