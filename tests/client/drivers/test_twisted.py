@@ -13,7 +13,7 @@ from twisted.web.client import Agent
 
 from hraft.client.drivers.interface import IDLE_SECONDS, HttpRequest
 from hraft.client.drivers.tls import LABELS
-from hraft.client.drivers.twisted import EndpointFactory, TwistedDriver, _UnparsedUrl, pooled_http_client
+from hraft.client.drivers.twisted import EndpointFactory, TwistedDriver, pooled_http_client
 from hraft.client.isolation import tls_files
 from hraft.net.certificates import CertificateFiles
 
@@ -87,10 +87,6 @@ def test_a_compressed_body_is_read_to_its_end():
 def test_the_path_and_the_query_are_sent_unchanged():
     exchange = Exchange("/v1/kv/a//%2E%2E/%FF?prefix&end=%2B")
     assert exchange.transport.value().startswith(b"GET /v1/kv/a//%2E%2E/%FF?prefix&end=%2B HTTP/1.1\r\n")
-
-
-def test_an_unparsed_url_has_its_parts():
-    assert 11000 == _UnparsedUrl("http://127.0.0.1:11000/v1/kv/a").port
 
 
 def test_a_subclass_of_the_http_client_can_change_the_url():
