@@ -8,7 +8,9 @@ from hraft.client.watch_stream import CLIENT_WATCH_SILENCE_SECONDS
 class SnapshotDownload:
     """The body of a response to `GET /v1/snapshot`. It must be closed."""
 
-    def __init__(self, stream: ResponseStream) -> None:
+    def __init__(self, url: str, stream: ResponseStream) -> None:
+        #: The URL of the node that sends the backup.
+        self.url = url
         self._stream = stream
 
     async def read(self) -> bytes:

@@ -12,7 +12,6 @@ from hraft.cli.backup.store_copy import Copy, decode_store, read_copy
 from hraft.cli.session import Session, is_without_leader
 from hraft.client.client import Client
 from hraft.client.drivers.blocking import run
-from hraft.client.drivers.interface import NoResponse
 from hraft.client.errors import Unavailable
 from hraft.client.snapshot_download import SnapshotDownload
 from hraft.errors import FormatUnknown, LogCorrupted
@@ -29,20 +28,11 @@ def download_backup(session: Session, path: str) -> tuple[Snapshot, int, Copy | 
     writing = BackupFile(LocalFileSystem(), path, is_shared=True)
 
     async def body(client: Client) -> Copy | None:
-        try:
-            with closing(await client._begin_snapshot()) as download:
+        with closing(await _begin_download(session, client)) as download:
+            try:
                 return _save_and_decode(download, writing)
-        except Unavailable as error:
-            # Check separately whether the cluster has no leader. The error does not show this, because the client times out
-            # before the node stops waiting for a leader and rejects the request.
-            if await is_without_leader(client, session):
-                way_out = (
-                    "start more of its nodes, or if they are lost, use `hraft recover` (docs/operate/backups.md#quorum-lost)"
-                )
-                session.fail(error, f"the cluster has no leader: {way_out}")
-            if isinstance(error.__cause__, NoResponse) and str(error).startswith("the download"):
-                session.fail(error, f"see the log of the node at {session.caller.last_url}")
-            raise
+            except Unavailable as error:
+                session.fail(error, f"see the log of the node at {download.url}")
 
     try:
         copy = session.run(body)
@@ -51,6 +41,18 @@ def download_backup(session: Session, path: str) -> tuple[Snapshot, int, Copy | 
         return writing.complete(), writing.size_bytes, copy
     except BaseException:
         writing.abort()
+        raise
+
+
+async def _begin_download(session: Session, client: Client) -> SnapshotDownload:
+    try:
+        return await client._begin_snapshot()
+    except Unavailable as error:
+        # Check separately whether the cluster has no leader. The error does not show this, because the client times out before
+        # the node stops waiting for a leader and rejects the request.
+        if await is_without_leader(client, session):
+            way_out = "start more of its nodes, or if they are lost, use `hraft recover` (docs/operate/backups.md#quorum-lost)"
+            session.fail(error, f"the cluster has no leader: {way_out}")
         raise
 
 
