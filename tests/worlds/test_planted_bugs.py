@@ -10,7 +10,7 @@ import pytest
 
 from hraft.raft import log
 from hraft.simulation.checks import safety
-from tests.release.planted.__main__ import main
+from tests.release.planted.__main__ import ALL_BUGS, main
 from tests.release.planted.bugs import BUGS
 from tests.release.planted.search import Outcome, is_failed_check, search
 
@@ -21,12 +21,12 @@ PASSED = Outcome(None, "")
 
 
 def test_every_mutation_applies_and_is_valid_python() -> None:
-    for bug in BUGS:
+    for bug in ALL_BUGS:
         ast.parse(bug.mutated_source())
 
 
 def test_ids_are_unique() -> None:
-    assert len(BUGS) == len({bug.rule for bug in BUGS})
+    assert len(ALL_BUGS) == len({bug.rule for bug in ALL_BUGS})
 
 
 @pytest.mark.parametrize("rule", ["L6a", "D14a", "R9"])
@@ -44,6 +44,19 @@ def test_the_simulator_finds_a_bug_in_the_core_the_storage_and_the_service(rule:
 def test_the_command_passes_only_if_each_mutation_causes_a_failure(second: Outcome, control: Outcome, status: int) -> None:
     with patch("tests.release.planted.__main__.search", side_effect=[FOUND, second, control]):
         assert status == main(["D5b", "D11b"])
+
+
+@pytest.mark.parametrize(
+    ("control", "mutated", "status"),
+    [("", "test_a", 0), ("", "", 1), ("test_a", "test_a", 1)],
+    ids=["found", "missed", "failure without a mutation"],
+)
+def test_the_tests_that_a_bug_names_must_fail_only_with_the_bug(control: str, mutated: str, status: int) -> None:
+    with (
+        patch("tests.release.planted.__main__.search", return_value=PASSED),
+        patch("tests.release.planted.__main__.first_failure", side_effect=[control, mutated]),
+    ):
+        assert status == main(["C23a"])
 
 
 @pytest.mark.parametrize(

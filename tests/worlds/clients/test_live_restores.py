@@ -21,6 +21,7 @@ def run_with(kind, seed=0):
     return run(Plan(seed, 3, "all", (Fault(10, kind, 4, None, 0),), JOBS))
 
 
+@pytest.mark.scenario("C24", "C25")
 @pytest.mark.parametrize(
     ("kind", "point"),
     [("live_restore", "a lock had a waiter during a restore"), ("lost_disks", "the backup of a lost cluster had a lock")],
