@@ -37,7 +37,8 @@ def download_backup(session: Session, path: str) -> tuple[Snapshot, int, Copy | 
     try:
         copy = session.run(body)
         if copy is None and has_store(writing.temporary):
-            copy = read_copy(writing.temporary)  # The complete file shows why the store is invalid, and this raises that error.
+            # Decoding has failed. `read_copy` verifies the complete file first, so it raises a more accurate error.
+            read_copy(writing.temporary)
         return writing.complete(), writing.size_bytes, copy
     except BaseException:
         writing.abort()
@@ -68,7 +69,7 @@ def _save_and_decode(download: SnapshotDownload, writing: BackupFile) -> Copy | 
         return bool(part)
 
     with suppress(LogCorrupted, FormatUnknown), BufferedReader(_GrowingFile(writing.temporary, save_part)) as file:
-        # The first and the last line are the header and the footer of the file.
+        # Skip the file's header and footer. The last line is never the first item of a pair.
         decoded = decode_store(line for line, _ in pairwise(islice(file, 1, None)))
         with opened(writing.temporary) as (_, layout):
             return Copy(layout.cluster_id, layout.snapshot.index, *decoded)
