@@ -48,10 +48,10 @@ def test_the_command_passes_only_if_each_mutation_causes_a_failure(second: Outco
 
 @pytest.mark.parametrize(
     ("control", "mutated", "status"),
-    [("", "test_a", 0), ("", "", 1), ("test_a", "test_a", 1)],
-    ids=["found", "missed", "failure without a mutation"],
+    [("", "test_a", 0), ("", "", 1), ("", RuntimeError("a crash"), 1), ("test_a", "test_a", 1)],
+    ids=["found", "missed", "crashed", "failure without a mutation"],
 )
-def test_the_tests_that_a_bug_names_must_fail_only_with_the_bug(control: str, mutated: str, status: int) -> None:
+def test_the_tests_that_a_bug_names_must_fail_only_with_the_bug(control, mutated, status):
     with (
         patch("tests.release.planted.__main__.search", return_value=PASSED),
         patch("tests.release.planted.__main__.first_failure", side_effect=[control, mutated]),

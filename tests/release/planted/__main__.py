@@ -11,6 +11,7 @@ import argparse
 import sys
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from subprocess import TimeoutExpired
 
 from tests.release.planted.bugs import BUGS, Bug
 from tests.release.planted.lock_bugs import LOCK_BUGS
@@ -64,10 +65,14 @@ def _missed_by_tests(bugs: list[Bug], pool: ThreadPoolExecutor) -> list[Bug]:
         _report(f"the results would be invalid, because {failure} fails without a mutation")
         return bugs
     missed = []
-    for bug, failure in zip(bugs, pool.map(lambda bug: first_failure(bug, bug.tests), bugs), strict=True):
+    for bug, search_in_tests in [(bug, pool.submit(first_failure, bug, bug.tests)) for bug in bugs]:
+        try:
+            failure, reason = search_in_tests.result(), "all tests passed"
+        except (RuntimeError, TimeoutExpired) as error:
+            failure, reason = "", str(error)
         if not failure:
             missed.append(bug)
-        _report(f"{bug.rule:7} {bug.what}\n        {failure or 'MISSED: all tests passed'}")
+        _report(f"{bug.rule:7} {bug.what}\n        {failure or f'MISSED: {reason}'}")
     return missed
 
 
