@@ -206,7 +206,7 @@ def test_a_local_value_does_not_hide_that_a_required_key_is_pruned(node, name):
         port: int = 1
 
     Path(".env").write_text("TOKEN=local")
-    node.set({f"p/{name}": "a"})
+    node.set({f"p/{name}": "a", "p/port": "1"})
     result = imports(node, create_model("Settings", __base__=Base, **{name: (str, ...)}), "PORT=2", "--prune")
     assert f"'p/{name}'" in result.stderr
 
