@@ -11,6 +11,7 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,12 +24,14 @@ from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.processes import Node, ProcessCluster, wait_until
 from tests.support.requirements import needs
+from tests.support.restores import Operator
 
 PAGE = ROOT / "docs" / "integrate/etcd.md"
 PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: int(path.parent.name), default=None)
 PATRONI = shutil.which("patroni")
 USER = "postgres" if os.geteuid() == 0 else None
 PATIENCE_SECONDS = 240.0
+_SETTING = "log_min_duration_statement"
 
 pytestmark = [
     needs("patroni", PATRONI and PROGRAMS, "install Patroni and PostgreSQL"),
@@ -154,6 +157,20 @@ class Servers:
         assert found is not None
         return found
 
+    def set_slow_query_time(self, primary: Server, time_ms: int) -> None:
+        """Change a setting of PostgreSQL through the store, and wait until all servers have it."""
+        assert primary.ask("PATCH", "/config", {"postgresql": {"parameters": {_SETTING: time_ms}}}) is not None
+        self.wait_for_slow_query_time(time_ms)
+
+    def wait_for_slow_query_time(self, time_ms: int) -> None:
+        def have_it() -> bool:
+            return all(server.sql(f"SHOW {_SETTING}") == f"{time_ms}ms" for server in self.all)
+
+        wait_until(have_it, f"all servers have {_SETTING} = {time_ms}", PATIENCE_SECONDS)
+
+    def writable(self) -> list[Server]:
+        return [server for server in self.all if server.sql("SELECT pg_is_in_recovery()") == "f"]
+
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
@@ -165,24 +182,24 @@ def folder() -> Iterator[Path]:
     shutil.rmtree(made)
 
 
-@pytest.mark.scenario("C16")
-def test_patroni(cluster: ProcessCluster, folder: Path) -> None:
-    """PostgreSQL survives its primary and the leader of hraft, and loses no row."""
+@pytest.fixture
+def servers(cluster: ProcessCluster, folder: Path) -> Iterator[Servers]:
+    """Three running servers. pytest shows the ends of their logs if a test fails."""
     cluster.start(3)
-    servers = Servers(folder, cluster)
+    made = Servers(folder, cluster)
     try:
-        _walk(cluster, servers)
-    except AssertionError as error:
-        logs = "\n".join(f"{server.name}:\n{server.log_path.read_text()[-3000:]}" for server in servers.all)
-        raise AssertionError(f"{error}\n{logs}") from error
+        for server in made.all:
+            server.start()
+        yield made
     finally:
-        for server in servers.all:
+        for server in made.all:
             server.kill()
+            sys.stdout.write(f"{server.name}:\n{server.log_path.read_text()[-6000:]}\n")
 
 
-def _walk(cluster: ProcessCluster, servers: Servers) -> None:
-    for server in servers.all:
-        server.start()
+@pytest.mark.scenario("C16")
+def test_patroni(cluster: ProcessCluster, servers: Servers) -> None:
+    """PostgreSQL survives its primary and the leader of hraft, and loses no row."""
     first = servers.primary()
     assert first.sql("CREATE TABLE numbers (number int)") is not None
 
@@ -204,11 +221,7 @@ def _walk(cluster: ProcessCluster, servers: Servers) -> None:
     leader.start().wait_until_started()
 
     # A new setting reaches all servers through the store.
-    assert second.ask("PATCH", "/config", {"postgresql": {"parameters": {"log_min_duration_statement": 4321}}}) is not None
-    for server in servers.all:
-        wait_until(
-            lambda server=server: server.sql("SHOW log_min_duration_statement") == "4321ms", "the new setting", PATIENCE_SECONDS
-        )  # type: ignore[misc]
+    servers.set_slow_query_time(second, 4321)
 
     # After the death of the primary, a replica takes over, and the old primary follows it.
     second.kill()
@@ -217,6 +230,45 @@ def _walk(cluster: ProcessCluster, servers: Servers) -> None:
     second.start()
     assert servers.primary() is third
     wait_until(lambda: second.sql("SELECT count(*) FROM numbers") == "39", "the old primary has all rows", PATIENCE_SECONDS)
+
+
+@pytest.mark.scenario("C24", "C25")
+def test_restores_of_a_backup_with_an_earlier_primary(cluster: ProcessCluster, servers: Servers) -> None:
+    operator, first = Operator(cluster.folder / "operator", *cluster.nodes), servers.primary()
+    assert first.sql("CREATE TABLE numbers (number int)") is not None
+    servers.set_slow_query_time(first, 1234)
+    operator.run("backup", "backup.jsonl")
+    assert "Successfully switched over" in first.ask("POST", "/switchover", {"leader": first.name})
+    second = servers.primary(unlike=first)
+    servers.set_slow_query_time(second, 4321)
+    wait_until(servers.have_one_timeline, "the replicas report the timeline of the switchover", PATIENCE_SECONDS)
+
+    # A restore into the running cluster takes the settings back. The primary stays, for longer than its lease lasts.
+    before = servers.members()
+    operator.restore("backup.jsonl")
+    for number in range(70):
+        assert second.sql(f"INSERT INTO numbers VALUES ({number}); SELECT pg_sleep(0.5)") is not None
+    assert servers.members() == before
+    servers.wait_for_slow_query_time(1234)
+
+    # All disks of the store are lost. The backup names the wrong primary, which must not take over beside the right one.
+    for node in cluster.nodes:
+        node.kill()
+        shutil.rmtree(node.directory)
+    founder = cluster.nodes[0]
+    operator.run("restore", "backup.jsonl", founder.directory, "--raddr", founder.raft_address)
+    for node in cluster.nodes:
+        node.start().wait_until_started()
+
+    def has_no_primary() -> bool:
+        writable = servers.writable()
+        assert writable in ([], [second])
+        return not writable
+
+    wait_until(has_no_primary, "the primary has noticed the loss of its lock", PATIENCE_SECONDS)
+    third = servers.primary()
+    assert servers.writable() == [third]
+    assert third.sql("SELECT count(*) FROM numbers") == "70"
 
 
 def test_the_settings_for_tls_and_a_user(cluster: ProcessCluster) -> None:
