@@ -67,7 +67,7 @@ LOCK_BUGS = (
         "client/recipes/acquisition",
         "if not entry.was_empty:",
         "if False:",
-        tests=_TICKETS,
+        tests="tests/client/recipes/test_once.py",
     ),
     bug(
         "C23h",
@@ -147,7 +147,7 @@ LOCK_BUGS = (
         "kv/store",
         "if begin.after_upload != self._keyspace.origin.upload:",
         "if False:",
-        tests=_RESTORE_MODEL,
+        tests=_RESTORES,
     ),
     bug(
         "C24h",
