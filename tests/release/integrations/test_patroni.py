@@ -144,6 +144,7 @@ class Servers:
         def ready() -> Server | None:
             for server in self.all:
                 assert server.process is None or server.process.poll() is None, f"Patroni of {server.name} ended"
+            assert len(self.writable()) <= 1, "two servers accept writes"
             members = self.members()
             running = {server.name for server in self.all if server.process}
             states = sorted(state for name, (role, state, _) in members.items() if name in running and role != "leader")
@@ -250,6 +251,7 @@ def test_restores_of_a_backup_with_an_earlier_primary(cluster: ProcessCluster, s
         assert second.sql(f"INSERT INTO numbers VALUES ({number}); SELECT pg_sleep(0.5)") is not None
     assert servers.members() == before
     servers.wait_for_slow_query_time(1234)
+    servers.set_slow_query_time(second, 4321)
 
     # All disks of the store are lost. The backup names the wrong primary, which must not take over beside the right one.
     for node in cluster.nodes:
@@ -269,6 +271,7 @@ def test_restores_of_a_backup_with_an_earlier_primary(cluster: ProcessCluster, s
     third = servers.primary()
     assert servers.writable() == [third]
     assert third.sql("SELECT count(*) FROM numbers") == "70"
+    servers.wait_for_slow_query_time(1234)
 
 
 def test_the_settings_for_tls_and_a_user(cluster: ProcessCluster) -> None:
