@@ -61,8 +61,9 @@ def _missed_by_simulator(bugs: list[Bug], seeds: range, pool: ThreadPoolExecutor
 
 
 def _missed_by_tests(bugs: list[Bug], pool: ThreadPoolExecutor) -> list[Bug]:
-    for failure in filter(None, pool.map(lambda tests: first_failure(None, tests), {bug.tests for bug in bugs})):
-        _report(f"the results would be invalid, because {failure} fails without a mutation")
+    controls = pool.map(lambda tests: first_failure(None, tests), {bug.tests for bug in bugs})
+    if failures := [failure for failure in controls if failure]:
+        _report(f"the results would be invalid, because these tests fail without a mutation: {', '.join(failures)}")
         return bugs
     missed = []
     for bug, search_in_tests in [(bug, pool.submit(first_failure, bug, bug.tests)) for bug in bugs]:
