@@ -38,7 +38,7 @@ def download_backup(session: Session, path: str) -> tuple[Snapshot, int, Copy | 
         copy = session.run(body)
         if copy is None and has_store(writing.temporary):
             # Decoding has failed. `read_copy` verifies the complete file first, so it raises a more accurate error.
-            read_copy(writing.temporary)
+            copy = read_copy(writing.temporary)
         return writing.complete(), writing.size_bytes, copy
     except BaseException:
         writing.abort()
