@@ -13,7 +13,9 @@ from collections import Counter
 from contextlib import suppress
 from copy import deepcopy
 from datetime import timedelta
+from functools import reduce
 from itertools import count
+from operator import getitem
 from random import Random
 from types import ModuleType, new_class
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
@@ -399,10 +401,18 @@ class _Library:
         return False
 
 
-def _check_unknown_key(library, document, folder):
-    """Check that a key without a field changes nothing, even for a model that forbids it, unless the library reads it."""
-    more = _merged(document, _nested((*folder, _UNKNOWN), "of"))
+def _is_in_mapping(library, document, place):
+    """Return whether the library also reads the value at `place` under a new name. A union may choose a mapping there."""
+    copied = _merged(document, _nested((*place[:-1], _UNKNOWN), reduce(getitem, place, document)))
+    return library.result(copied) not in (None, library.result(document))
+
+
+def _check_unknown_key(library, document, place):
+    """Check that an unknown key beside `place` changes nothing, even for a model that forbids it, unless the library reads it."""
+    more = _merged(document, _nested((*place[:-1], _UNKNOWN), "of"))
     found, log = _mirrored(library.model, more)
+    if isinstance(found, InvalidSettings) and library.result(more) is None and _is_in_mapping(library, document, place):
+        return  # The key is an entry with an invalid value.
     assert library.gives(document, found) or library.gives(more, found), f"the unknown key in {more} gives {_shown(found)}"
     is_logged = _UNKNOWN in log or "the folder" in log
     is_read = library.result(more) != library.result(document) or _contains(found, _UNKNOWN)
@@ -442,7 +452,7 @@ def judge(kind, is_pydantic):
                 continue
             if library.gives(after, _mirrored(library.model, after)[0]):
                 outcomes["same"] += 1
-                _check_unknown_key(library, after, place[:-1])
+                _check_unknown_key(library, after, place)
             else:
                 outcomes[_check_import(library, before, after, place)] += 1
     return outcomes

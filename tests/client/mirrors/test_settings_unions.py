@@ -6,7 +6,7 @@ from typing import Annotated, Literal, TypeVar
 
 import msgspec
 import pytest
-from pydantic import AfterValidator, AliasPath, BaseModel, Field, create_model
+from pydantic import AfterValidator, AliasPath, BaseModel, Field, RootModel, create_model
 
 from hraft import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
@@ -150,6 +150,29 @@ def test_a_key_is_refused_if_the_model_around_it_rules_out_the_model_that_would_
     unfit = create_model("Unfit", db=(Bucket, ...), needed=(int, ...))
     error = reader_of(unfit | holding(Local), ...).read({"storage/db/name": b"a"}, [])
     assert isinstance(error, InvalidSettings)
+
+
+def test_a_key_inside_a_root_model_is_refused_if_the_model_around_it_rules_out_the_model_that_would_keep_it():
+    unfit = create_model("Unfit", db=(dict[str, Bucket], ...), needed=(int, ...))
+    error = reader_of(unfit | holding(RootModel[dict[str, Local]]), ...).read({"storage/db/eu/name": b"a"}, [])
+    assert isinstance(error, InvalidSettings)
+
+
+def test_an_extra_value_inside_a_root_model_is_logged_if_only_the_other_model_would_keep_it():
+    with_extras = create_model("WithExtras", __config__={"extra": "allow"}, path=(str, "/"))
+    unfit = create_model("Unfit", db=(dict[str, with_extras], ...), needed=(int, ...))
+    reader = reader_of(unfit | holding(RootModel[dict[str, Local]]), ...)
+    settings = reader.read({"storage/db/eu/path": b"a", "storage/db/eu/typo": b"b"}, [])
+    assert {"eu": Local(path="a")} == settings.storage.db.root
+    assert "ignores 'storage/db/eu/typo'" in reader.warnings[0]
+
+
+@pytest.mark.parametrize("other", ["area", "zone"])
+def test_an_entry_of_a_mapping_keeps_a_key_that_is_also_an_alias_path_of_the_model_beside_it(other):
+    with_path = create_model("WithPath", path=(str, Field(validation_alias=AliasPath("eu", "path"))), needed=(int, ...))
+    site = create_model("Site", path=(str, "/"), **{other: (str, "")})
+    settings = reader_of(with_path | dict[str, site], ...).read({"storage/eu/path": b"a", f"storage/eu/{other}": b"b"}, [])
+    assert {"eu": site(path="a", **{other: "b"})} == settings.storage
 
 
 def test_a_validator_can_reorder_a_list_of_unions():

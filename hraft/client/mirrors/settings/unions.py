@@ -85,13 +85,15 @@ def dropped_keys(document: Document, instance: object) -> list[Mismatch]:
     return [Mismatch(key, _IS_DROPPED) for key in sorted(dropped.union(durations))]
 
 
-def _results(part: object, value: object) -> Iterator[tuple[int, object]]:
+def _results(part: object, value: Any) -> Iterator[tuple[int, object]]:
     """Walk through a document and its instance together. Yield the id of each dict, and the value that it has become.
 
     Lists are left out, because a validator may have sorted or filtered them.
     """
     if not isinstance(part, dict):
         return
+    while getattr(type(value), "__pydantic_root_model__", False):
+        value = value.root
     yield id(part), value
     kind: Any = type(value)
     inner_values = parts_of(value)
