@@ -1,9 +1,8 @@
 """Downloads a backup from a running cluster, and verifies it."""
 
 import os
-from collections.abc import Callable
 from contextlib import closing, suppress
-from io import BufferedReader, FileIO
+from io import BufferedReader, BytesIO, RawIOBase
 from itertools import islice, pairwise
 from typing import Any
 
@@ -62,34 +61,35 @@ def _save_and_decode(download: SnapshotDownload, writing: BackupFile) -> Copy | 
 
     The first lines are decoded while the node encodes the later ones.
     """
-
-    def save_part() -> bool:
-        part = run(download.read())
-        writing.append(part)
-        return bool(part)
-
-    with suppress(LogCorrupted, FormatUnknown), BufferedReader(_GrowingFile(writing.temporary, save_part)) as file:
+    file = BufferedReader(_SavingReader(download, writing))
+    with suppress(LogCorrupted, FormatUnknown):
         # Skip the file's header and footer. The last line is never the first item of a pair.
         decoded = decode_store(line for line, _ in pairwise(islice(file, 1, None)))
         with opened(writing.temporary) as (_, layout):
             return Copy(layout.cluster_id, layout.snapshot.index, *decoded)
-    while save_part():
+    while file.read1():
         pass
     return None
 
 
-class _GrowingFile(FileIO):
-    """A file that only ends when `grow()` can append nothing more, and returns False."""
+class _SavingReader(RawIOBase):
+    """Reads a download, and appends each part to `writing` when it arrives."""
 
-    def __init__(self, path: str, grow: Callable[[], bool]) -> None:
-        super().__init__(path)
-        self._grow = grow
+    def __init__(self, download: SnapshotDownload, writing: BackupFile) -> None:
+        self._download = download
+        self._writing = writing
+        self._unread = BytesIO()
+
+    def readable(self) -> bool:
+        return True
 
     def readinto(self, buffer: Any, /) -> int:
-        while not (count := super().readinto(buffer)):
-            if not self._grow():
-                return 0
-        return count
+        if count := self._unread.readinto(buffer):
+            return count
+        part = run(self._download.read())
+        self._writing.append(part)
+        self._unread = BytesIO(part)
+        return self._unread.readinto(buffer)
 
 
 def sync_name(session: Session, file: str) -> None:
