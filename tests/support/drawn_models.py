@@ -426,6 +426,15 @@ def may_be_export(document):
     return isinstance(document, str)
 
 
+def _is_unreadable_duration(library, document, place, found):
+    """Return whether the library drops a text that only a mirror reads as a duration. A union may choose another model then."""
+    text = reduce(getitem, place, document)
+    if not (isinstance(text, str) and text.strip().isdigit()):
+        return False
+    with_nonsense, with_number = (_merged(document, _nested(place, value)) for value in ("nonsense", int(text)))
+    return library.result(document) == library.result(with_nonsense) and found == library.result(with_number)
+
+
 def _check_import(library, before, document, place):
     """Check a document whose plain keys give another value. It differs from `before` at `place`.
 
@@ -436,6 +445,8 @@ def _check_import(library, before, document, place):
         return "same"
     assert found is None or may_be_export(document), f"{document} gives another value after an import: {messages}"
     if "would choose a model of the union" in messages:  # The library itself would drop the key that this names.
+        return "dropped"
+    if found is not None and _is_unreadable_duration(library, document, place, found):
         return "dropped"
     if f"'{PREFIX}{'/'.join(place)}" not in messages:  # The rest of the document must then be the cause.
         assert _imported(library.model, before)[1], f"{document} gives another value, and no message names {place}: {messages}"
