@@ -6,7 +6,7 @@ from typing import Any
 from unittest import TestCase
 
 import msgspec
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 
 from hraft.kv.commands import GrantLease, OpenSession, Set, encode_command
 from hraft.web.openapi import description
@@ -15,6 +15,8 @@ from tests.support.requirements import needs_library
 from tests.support.web_doubles import SiteHarness, WireTestCase
 
 EXAMPLES_COUNT = 25
+#: A valid query for each operation whose generated queries rarely are, because its parameters exclude each other.
+VALID_QUERIES = {"DELETE /v1/kv": {"prefix": "a"}}
 
 
 class DescriptionTests(WireTestCase):
@@ -112,8 +114,9 @@ class ConformanceTests(TestCase):
         for found in schemathesis.openapi.from_dict(document).get_all_operations():
             operation = found.ok()
             statuses = _statuses(operation, checks)
-            # Users can only be changed if authentication is on, and only a recorded prefix can be erased.
-            understood = {409} if operation.path.startswith(("/v1/user", "/v1/history")) else {200, 201, 404}
+            # Users can only be changed if authentication is on, and only a recorded prefix can be erased. A restore needs the
+            # id of the cluster.
+            understood = {409} if operation.path.startswith(("/v1/user", "/v1/history", "/v1/restore")) else {200, 201, 404}
             self.assertTrue(statuses & (understood | {200}), f"{operation.label} was never understood: {statuses}")
 
     def test_recorded_changes_conform_to_the_document(self) -> None:
@@ -149,5 +152,7 @@ def _statuses(operation: Any, checks: list[Any]) -> set[int]:
         is_stale = response.status_code == 503 and "too_stale" in response.text
         case.validate_response(response, checks=checks[is_stale:])
 
+    if query := VALID_QUERIES.get(operation.label):
+        check = example(case=operation.Case(query=query))(check)
     check()
     return statuses
