@@ -71,6 +71,9 @@ class PythonClients:
             self._programs.append(program)
             program.start([*relay.urls, refusing_url], **options)
         in_thread(self._observe)
+        # A watch that has never reached a node gives up within seconds, so the faults must not begin yet.
+        if not _wait(lambda: all(program.watched for program in self._programs)):
+            self._errors.append("a watch has received no change before the first fault")
 
     def _keep_clients_behind_relays(self) -> None:
         """Translate the addresses that nodes report, so that a redirect to the leader also goes through the client's relay."""
