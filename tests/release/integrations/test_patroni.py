@@ -94,7 +94,8 @@ class Server:
         pids = [int(postmaster.read_text().partition("\n")[0])] if postmaster.exists() else []
         for pid in (self.process.pid, *pids):
             try:
-                os.killpg(pid, signal.SIGKILL)
+                # PostgreSQL does not lead its process group.
+                os.killpg(os.getpgid(pid), signal.SIGKILL)
             except ProcessLookupError:
                 continue
         self.process.wait()
