@@ -133,6 +133,19 @@ class ConformanceTests(TestCase):
             self.assertTrue(response.json()[field])
             operations[method].validate_response(response)
 
+    def test_a_step_of_a_restore_conforms_to_the_document(self) -> None:
+        """A generated request never has the id of the cluster."""
+        import requests
+        import schemathesis
+
+        node = _Node()
+        document = msgspec.json.decode(msgspec.json.encode(description(node.served.api.routes)))
+        step = {"op": "restore_begin", "lease": 2, "revision": 100, "first_id": 100, "time_seconds": 0}
+        url = f"http://h/v1/restore?into={node.served.node.cluster_id}"
+        response = node.ask(requests.Request("POST", url, json=step).prepare())
+        self.assertEqual(200, response.status_code, response.text)
+        schemathesis.openapi.from_dict(document)["/v1/restore"]["POST"].validate_response(response)
+
 
 def _statuses(operation: Any, checks: list[Any]) -> set[int]:
     """Ask and check; returns what was answered."""
