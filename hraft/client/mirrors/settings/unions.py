@@ -6,7 +6,7 @@ from typing import Any, Union
 from hraft.client.mirrors.settings.differences import parts_of
 from hraft.client.mirrors.settings.documents import Document, Values
 from hraft.client.mirrors.settings.libraries import by_pydantic
-from hraft.client.mirrors.settings.models import MISSING, class_of, fields_of, is_model, pydantic_config
+from hraft.client.mirrors.settings.models import MISSING, class_of, fields_of, is_model, is_root_model, pydantic_config
 from hraft.client.mirrors.settings.paths import folders_of
 from hraft.client.mirrors.settings.shapes import Shape, Table
 from hraft.client.mirrors.settings.validation_errors import Mismatch
@@ -58,6 +58,37 @@ def _has_tag_of(member: Table, values: Values, given: Mapping[str, object]) -> b
     return bool(matches) and all(matches)
 
 
+def may_belong_to_union(root: Shape, values: Values, key: str) -> bool:
+    """Return whether a key that a validator moves has the name of a field in any union of models below `root`.
+
+    If the keys beside it have the tag of a member, only the fields of that member count.
+    """
+    folder = folders_of(key)[0]
+    for members in _unions_below(root):
+        beside = {name: values[folder + name] for member in members for name in member.slots if folder + name in values}
+        tagged = [member for member in members if _has_tag_of(member, beside, {})]
+        if any(key.removeprefix(folder) in member.slots for member in tagged or members):
+            return True
+    return False
+
+
+def _unions_below(root: Shape) -> Iterator[list[Table]]:
+    """Yield the members of each union of models that a document can contain."""
+    waiting = [root]
+    seen = []
+    while waiting:
+        shape = waiting.pop()
+        if shape.kinds in seen:
+            continue
+        seen.append(shape.kinds)
+        if len(shape.tables) > 1:
+            yield [shape.table(kind) for kind in shape.tables]
+        table = shape.table()
+        waiting += [*shape.items, *(slot.shape for slot in table.slots.values())]
+        if table.rest is not None:
+            waiting.append(table.rest)
+
+
 def dropped_keys(document: Document, instance: object) -> list[Mismatch]:
     """Return the errors that pydantic hides: if a model of a union rejects a value, it takes a model without that field.
 
@@ -92,7 +123,7 @@ def _results(part: object, value: Any) -> Iterator[tuple[int, object]]:
     """
     if not isinstance(part, dict):
         return
-    while getattr(type(value), "__pydantic_root_model__", False):
+    while is_root_model(type(value)):
         value = value.root
     yield id(part), value
     kind: Any = type(value)
