@@ -125,6 +125,10 @@ def restart(node):
     node.start().wait_until_started()
 
 
+def handovers_count(sites):
+    return sum(node.log_of_process().count("hands the leadership over to a") for node in sites.site_of)
+
+
 def cut_off_and_reconnect(sites, isolated, programs):
     """Cut off the site of the program `isolated` while that program holds the lock, until the other sites make progress."""
     isolated.must_keep_lock = True
@@ -132,16 +136,17 @@ def cut_off_and_reconnect(sites, isolated, programs):
     sites.cut_off = isolated.site
     cut_at = time.monotonic()
     wait_for_progress([program for program in programs if program is not isolated])
-    leader = sites.cluster.leader([node for node, site in sites.site_of.items() if site != isolated.site])
     assert not isolated.has_written(cut_at)
     isolated.must_keep_lock = False
 
+    earlier_count = handovers_count(sites)
     reconnected_at = time.monotonic()
     sites.cut_off = None
     wait_for_near_leader(sites)
     if isolated.site == "a":
         assert time.monotonic() - reconnected_at >= PAUSE_SECONDS
-        leader.wait_for_log("hands the leadership over to a")
+        # The leadership may have moved between the remote nodes in the meantime.
+        wait_until(lambda: handovers_count(sites) > earlier_count, "a remote leader hands over to site a")
 
 
 @in_thread
