@@ -1,17 +1,26 @@
 """Unions of models: finds the member that the keys are meant for, and the keys that pydantic's choice would drop."""
 
 from collections.abc import Collection, Iterator, Mapping
+from functools import lru_cache
 from typing import Any, Union
 
 from hraft.client.mirrors.settings.differences import parts_of
 from hraft.client.mirrors.settings.documents import Document, Values
 from hraft.client.mirrors.settings.libraries import by_pydantic
-from hraft.client.mirrors.settings.models import MISSING, class_of, fields_of, is_model, is_root_model, pydantic_config
+from hraft.client.mirrors.settings.models import (
+    MISSING,
+    MODELS_COUNT,
+    class_of,
+    fields_of,
+    is_model,
+    pydantic_config,
+    without_root_models,
+)
 from hraft.client.mirrors.settings.paths import folders_of
 from hraft.client.mirrors.settings.shapes import Shape, Table
 from hraft.client.mirrors.settings.validation_errors import Mismatch
 
-_IS_DROPPED = "pydantic would choose a model of the union that has no such field; correct the values, or add a tag"
+IS_DROPPED = "pydantic would choose a model of the union that has no such field; correct the values, or add a tag"
 
 
 def choose_member(
@@ -65,15 +74,34 @@ def may_belong_to_union(root: Shape, values: Values, key: str) -> bool:
     """
     folder = folders_of(key)[0]
     for members in _unions_below(root):
-        beside = {name: values[folder + name] for member in members for name in member.slots if folder + name in values}
-        tagged = [member for member in members if _has_tag_of(member, beside, {})]
-        if any(key.removeprefix(folder) in member.slots for member in tagged or members):
+        if any(key.removeprefix(folder) in member.slots for member in _tagged(members, values, folder) or members):
             return True
     return False
 
 
-def _unions_below(root: Shape) -> Iterator[list[Table]]:
-    """Yield the members of each union of models that a document can contain."""
+def members_without(root: Shape, values: Values, keys: Collection[str]) -> dict[str, set[type]]:
+    """For keys that a validator may move into a union without a tag, return the members that have no field for each key."""
+    found: dict[str, set[type]] = {}
+    for members in _unions_below(root):
+        names = {name for member in members for name in member.slots}
+        for key in keys:
+            name = key.rpartition("/")[2]
+            if name in names and not _tagged(members, values, key.removesuffix(name)):
+                others = [member for member in members if member.model and member.rest is None and name not in member.slots]
+                found.setdefault(key, set()).update(class_of(member.model) for member in others)
+    return found
+
+
+def _tagged(members: list[Table], values: Values, folder: str) -> list[Table]:
+    """Return the members whose tag is among the keys in `folder`."""
+    given = {name: values[folder + name] for member in members for name in member.slots if folder + name in values}
+    return [member for member in members if _has_tag_of(member, given, {})]
+
+
+@lru_cache(MODELS_COUNT)
+def _unions_below(root: Shape) -> list[list[Table]]:
+    """Return the members of each union of models that a document can contain."""
+    unions = []
     waiting = [root]
     seen = []
     while waiting:
@@ -82,11 +110,12 @@ def _unions_below(root: Shape) -> Iterator[list[Table]]:
             continue
         seen.append(shape.kinds)
         if len(shape.tables) > 1:
-            yield [shape.table(kind) for kind in shape.tables]
+            unions.append([shape.table(kind) for kind in shape.tables])
         table = shape.table()
         waiting += [*shape.items, *(slot.shape for slot in table.slots.values())]
         if table.rest is not None:
             waiting.append(table.rest)
+    return unions
 
 
 def dropped_keys(document: Document, instance: object) -> list[Mismatch]:
@@ -113,7 +142,7 @@ def dropped_keys(document: Document, instance: object) -> list[Mismatch]:
     # A duration may be the cause. Its error lets the next attempt parse it.
     unused = dropped | ignored
     durations = [key for key in document.unparsed if any(path[:-1] in unused for path in folders_of(f"{key}/"))]
-    return [Mismatch(key, _IS_DROPPED) for key in sorted(dropped.union(durations))]
+    return [Mismatch(key, IS_DROPPED) for key in sorted(dropped.union(durations))]
 
 
 def _results(part: object, value: Any) -> Iterator[tuple[int, object]]:
@@ -123,8 +152,7 @@ def _results(part: object, value: Any) -> Iterator[tuple[int, object]]:
     """
     if not isinstance(part, dict):
         return
-    while is_root_model(type(value)):
-        value = value.root
+    value = without_root_models(value)
     yield id(part), value
     kind: Any = type(value)
     inner_values = parts_of(value)
