@@ -1,7 +1,7 @@
 """Compares two instances of a settings model, to find out whether a key has an effect."""
 
 from collections import OrderedDict
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -35,15 +35,6 @@ def differences(one: Any, other: Any, path: Path = ()) -> set[Path]:
     paths = set()
     for name in {*mine, *theirs}:
         paths |= differences(mine.get(name), theirs.get(name), (*path, name))
-    return paths
-
-
-def paths_to(kinds: Collection[type], value: Any, path: Path = ()) -> set[Path]:
-    """Return the paths at which a value contains an instance of exactly one of these classes."""
-    paths = {path} if type(value) in kinds else set()
-    if len(path) <= _DEPTH and (isinstance(value, Mapping | list | tuple) or is_model(type(value))):
-        for name, part in parts_of(value).items():
-            paths |= paths_to(kinds, part, (*path, name))
     return paths
 
 

@@ -1,21 +1,12 @@
 """Unions of models: finds the member that the keys are meant for, and the keys that pydantic's choice would drop."""
 
 from collections.abc import Collection, Iterator, Mapping
-from functools import lru_cache
 from typing import Any, Union
 
 from hraft.client.mirrors.settings.differences import parts_of
 from hraft.client.mirrors.settings.documents import Document, Values
 from hraft.client.mirrors.settings.libraries import by_pydantic
-from hraft.client.mirrors.settings.models import (
-    MISSING,
-    MODELS_COUNT,
-    class_of,
-    fields_of,
-    is_model,
-    pydantic_config,
-    without_root_models,
-)
+from hraft.client.mirrors.settings.models import MISSING, class_of, fields_of, is_model, pydantic_config, without_root_models
 from hraft.client.mirrors.settings.paths import folders_of
 from hraft.client.mirrors.settings.shapes import Shape, Table
 from hraft.client.mirrors.settings.validation_errors import Mismatch
@@ -35,11 +26,11 @@ def choose_member(
         return shape.table(), given
     members = [shape.table(kind) for kind in shape.tables]
     tags = {name: value for name, value in environment.items() if _is_tag(name, value, members)}
-    matching = [member for member in members if _has_tag_of(member, values, tags | given)]
+    matching = [member for member in members if has_tag_of(member, values, tags | given)]
     # If several members match, the value belongs to an ordinary field that they share.
     if len(matching) == 1:
         [member] = matching
-        if any(_has_tag_of(other, {}, given) for other in members) and not _has_tag_of(member, {}, given):
+        if any(has_tag_of(other, {}, given) for other in members) and not has_tag_of(member, {}, given):
             return member, {}  # The keys have the tag of another model than the JSON.
         return member, given
     field_names = {key.partition("/")[0] for key in (*values, *environment)} & shape.table().slots.keys()
@@ -52,10 +43,10 @@ def choose_member(
 def _is_tag(name: str, value: object, members: list[Table]) -> bool:
     """Return whether several members have the field `name`, and `value` is a choice of at least one of them."""
     owners = [member for member in members if name in member.slots]
-    return len(owners) > 1 and any(_has_tag_of(owner, {}, {name: value}) for owner in owners)
+    return len(owners) > 1 and any(has_tag_of(owner, {}, {name: value}) for owner in owners)
 
 
-def _has_tag_of(member: Table, values: Values, given: Mapping[str, object]) -> bool:
+def has_tag_of(member: Table, values: Values, given: Mapping[str, object]) -> bool:
     """Return whether a `Literal` or enum field of the member is set, and all such values are among their choices."""
     matches = []
     for name, slot in member.slots.items():
@@ -67,57 +58,6 @@ def _has_tag_of(member: Table, values: Values, given: Mapping[str, object]) -> b
     return bool(matches) and all(matches)
 
 
-def may_belong_to_union(root: Shape, values: Values, key: str) -> bool:
-    """Return whether a key that a validator moves has the name of a field in any union of models below `root`.
-
-    If the keys beside it have the tag of a member, only the fields of that member count.
-    """
-    folder = folders_of(key)[0]
-    for members in _unions_below(root):
-        if any(key.removeprefix(folder) in member.slots for member in _tagged(members, values, folder) or members):
-            return True
-    return False
-
-
-def members_without(root: Shape, values: Values, keys: Collection[str]) -> dict[str, set[type]]:
-    """For keys that a validator may move into a union without a tag, return the members that have no field for each key."""
-    found: dict[str, set[type]] = {}
-    for members in _unions_below(root):
-        names = {name for member in members for name in member.slots}
-        for key in keys:
-            name = key.rpartition("/")[2]
-            if name in names and not _tagged(members, values, key.removesuffix(name)):
-                others = [member for member in members if member.model and member.rest is None and name not in member.slots]
-                found.setdefault(key, set()).update(class_of(member.model) for member in others)
-    return found
-
-
-def _tagged(members: list[Table], values: Values, folder: str) -> list[Table]:
-    """Return the members whose tag is among the keys in `folder`."""
-    given = {name: values[folder + name] for member in members for name in member.slots if folder + name in values}
-    return [member for member in members if _has_tag_of(member, given, {})]
-
-
-@lru_cache(MODELS_COUNT)
-def _unions_below(root: Shape) -> list[list[Table]]:
-    """Return the members of each union of models that a document can contain."""
-    unions = []
-    waiting = [root]
-    seen = []
-    while waiting:
-        shape = waiting.pop()
-        if shape.kinds in seen:
-            continue
-        seen.append(shape.kinds)
-        if len(shape.tables) > 1:
-            unions.append([shape.table(kind) for kind in shape.tables])
-        table = shape.table()
-        waiting += [*shape.items, *(slot.shape for slot in table.slots.values())]
-        if table.rest is not None:
-            waiting.append(table.rest)
-    return unions
-
-
 def dropped_keys(document: Document, instance: object) -> list[Mismatch]:
     """Return the errors that pydantic hides: if a model of a union rejects a value, it takes a model without that field.
 
@@ -125,7 +65,7 @@ def dropped_keys(document: Document, instance: object) -> list[Mismatch]:
     """
     if not document.unions:
         return []
-    results = dict(_results(document.content, instance))
+    results = {id(part): value for part, value in converted_parts(document.content, instance)}
     dropped = set()
     ignored = set()
     for folder, shape, table, content, with_environment in document.unions:
@@ -145,21 +85,21 @@ def dropped_keys(document: Document, instance: object) -> list[Mismatch]:
     return [Mismatch(key, IS_DROPPED) for key in sorted(dropped.union(durations))]
 
 
-def _results(part: object, value: Any) -> Iterator[tuple[int, object]]:
-    """Walk through a document and its instance together. Yield the id of each dict, and the value that it has become.
+def converted_parts(part: object, value: Any) -> Iterator[tuple[dict[str, object], Any]]:
+    """Walk through a document and its instance together. Yield each dict, and the value that it has become.
 
     Lists are left out, because a validator may have sorted or filtered them.
     """
     if not isinstance(part, dict):
         return
     value = without_root_models(value)
-    yield id(part), value
+    yield part, value
     kind: Any = type(value)
     inner_values = parts_of(value)
     if is_model(kind):
         inner_values = {name: inner_values.get(field.attribute) for field in fields_of(kind) for name in field.names}
     for name, inner_part in part.items():
-        yield from _results(inner_part, inner_values.get(name))
+        yield from converted_parts(inner_part, inner_values.get(name))
 
 
 def _chosen_type(shape: Shape, content: object, result: object) -> Any:
