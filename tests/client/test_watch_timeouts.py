@@ -216,6 +216,7 @@ def test_without_threads_only_the_timeout_fails(hraft_node):
 @needs_posix
 @pytest.mark.edge
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@pytest.mark.not_in_production(reason="needs the process of a single node")
 @in_thread
 def test_a_forked_child_gets_the_error_that_its_parent_has_not_delivered(hraft_node):
     with BlockingClient(hraft_node.url) as client:

@@ -97,6 +97,7 @@ def test_the_recipe_for_pytest_leaves_the_real_node_unchanged(project, real):
     assert before == list(real.items(""))
 
 
+@pytest.mark.not_in_production(reason="the client refuses to write from a test to a host name")
 def test_the_runner_of_django_uses_the_node_of_the_environment_as_the_manual_warns(project, real):
     run(project, "django", "test", "--settings", "mysite.settings")
     assert "off" == real.get("web/flags/checkout").text

@@ -68,6 +68,7 @@ def test_through_a_load_balancer() -> None:
 
 
 @pytest.mark.edge
+@pytest.mark.not_in_production(reason="the command needs an admin")
 def test_the_time_for_counting_is_not_part_of_the_timeout(hraft_node) -> None:
     words = [sys.executable, "-m", "hraft", "-e", hraft_node.url, "--timeout", "3", "top", "--seconds", "4", "--count", "1"]
     done = subprocess.run(words, capture_output=True, text=True, timeout=120)
