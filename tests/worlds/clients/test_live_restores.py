@@ -42,6 +42,14 @@ def test_a_restore_keeps_its_promises_under_other_faults(seed):
     assert result.rule == "", f"{result.last_events}\n{result.detail}"
 
 
+@pytest.mark.long
+def test_a_call_that_has_waited_for_a_restored_cluster_to_grant_leases_is_not_overdue():
+    """Joins wait 15 s for the cluster, and then 5 s more for an attempt that a silent proxy has swallowed."""
+    result = run(draw_plan(600159))
+
+    assert result.rule == "", f"{result.last_events}\n{result.detail}"
+
+
 # --- mutations --------------------------------------------------------------------------------------
 
 
