@@ -167,6 +167,13 @@ def test_an_extra_value_inside_a_root_model_is_logged_if_only_the_other_model_wo
     assert "ignores 'storage/db/eu/typo'" in reader.warnings[0]
 
 
+def test_an_extra_value_does_not_lose_its_spaces_to_the_field_of_another_model():
+    with_extras = create_model("WithExtras", __config__={"extra": "allow"})
+    reader = reader_of(with_extras | create_model("WithList", hosts=(list[str], [])), ...)
+    assert with_extras(hosts="a") == reader.read({"storage/hosts": b"a"}, []).storage
+    assert ("storage/hosts",) == reader.read({"storage/hosts": b" a"}, []).keys
+
+
 @pytest.mark.parametrize("other", ["area", "zone"])
 def test_an_entry_of_a_mapping_keeps_a_key_that_is_also_an_alias_path_of_the_model_beside_it(other):
     with_path = create_model("WithPath", path=(str, Field(validation_alias=AliasPath("eu", "path"))), needed=(int, ...))

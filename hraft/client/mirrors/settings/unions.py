@@ -58,7 +58,7 @@ def has_tag_of(member: Table, values: Values, given: Mapping[str, object]) -> bo
     return bool(matches) and all(matches)
 
 
-def dropped_keys(document: Document, instance: object) -> list[Mismatch]:
+def dropped_keys(document: Document, values: Values, instance: object) -> list[Mismatch]:
     """Return the errors that pydantic hides: if a model of a union rejects a value, it takes a model without that field.
 
     A key counts as unknown if the chosen model ignores it, and the union only has room for it in a mapping or as an extra value.
@@ -70,9 +70,14 @@ def dropped_keys(document: Document, instance: object) -> list[Mismatch]:
     ignored = set()
     for folder, shape, table, content, with_environment in document.unions:
         chosen = _chosen_type(shape, with_environment, results.get(id(content)))
-        if not is_model(chosen) or pydantic_config(chosen).get("extra") == "allow":
+        if not is_model(chosen):
             continue
         kept = {name for field in fields_of(chosen) for name in field.names}
+        if pydantic_config(chosen).get("extra") == "allow":
+            # An extra value must be the stored text, but it was stripped if it was read for the field of another member.
+            texts = {folder + name: text for name, text in content.items() if isinstance(text, str) and name not in kept}
+            dropped |= {key for key, text in texts.items() if key in document.parsed and values[key].decode() != text}
+            continue
         for name in _names_except(kept, content, table):
             if any(path[:-1] in table.slots for path in folders_of(f"{name}/")):
                 dropped.add(folder + name)
