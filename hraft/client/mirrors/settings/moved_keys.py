@@ -9,7 +9,14 @@ from typing import Any
 
 from hraft.client.mirrors.settings.differences import parts_of
 from hraft.client.mirrors.settings.documents import Document, Values
-from hraft.client.mirrors.settings.models import Field, fields_of, has_before_validator, is_model, without_root_models
+from hraft.client.mirrors.settings.models import (
+    Field,
+    fields_of,
+    has_before_validator,
+    is_model,
+    is_settings,
+    without_root_models,
+)
 from hraft.client.mirrors.settings.paths import folders_of
 from hraft.client.mirrors.settings.shapes import Shape, Table
 from hraft.client.mirrors.settings.unions import IS_DROPPED, converted_parts, has_tag_of
@@ -79,7 +86,10 @@ def dropped_moved_keys(document: Document, instance: object) -> list[Mismatch]:
 def _filled_by_validators(document: Document, instance: object) -> Iterator[tuple[str, Shape, Any]]:
     """Yield the models in the fields that are set although they have no keys, each with its folder below that field."""
     for content, value in converted_parts(document.content, instance):
-        if has_before_validator(type(value)):
+        kind = type(value)
+        # The `__init__` of a `BaseSettings` fills fields from the environment, which says nothing about unknown keys.
+        has_own_init = getattr(kind, "__pydantic_custom_init__", False) and not is_settings(kind)
+        if has_own_init or has_before_validator(kind):
             for field in _fields(value):
                 has_keys = any(name.partition("/")[0] in content for name in field.names)
                 if _is_set(value, field.attribute) and not has_keys:
